@@ -1,7 +1,7 @@
 //! The program `tiebeamd`: reads its arguments and calls the library.
 //!
-//! The exec-shim is the same program: it is recognised before anything else, because it must start
-//! no thread and read no settings.
+//! The exec-shim and the probe for devices are the same program. Both are recognised before
+//! anything else: they read no settings, and the shim must start no thread.
 
 use clap::{Parser, Subcommand};
 use std::net::SocketAddr;
@@ -98,8 +98,10 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
 }
 
 fn main() -> ExitCode {
-    if std::env::args_os().nth(1).is_some_and(|word| word == tiebeamd_host::SHIM_ARGUMENT) {
-        return tiebeamd_host::shim_main();
+    match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
+        Some(tiebeamd_host::SHIM_ARGUMENT) => return tiebeamd_host::shim_main(),
+        Some(tiebeamd_probe::ARGUMENT) => return tiebeamd_probe::main(),
+        _ => {}
     }
     let arguments = Arguments::parse();
     if matches!(arguments.command, Command::Run { .. }) {

@@ -99,6 +99,16 @@ impl ErrorCode {
     }
 }
 
+/// How the refusal of an unknown name begins.
+const NO_SUCH: &str = "there is no ";
+/// Names that a hint lists.
+const OFFERED_MAX: usize = 24;
+
+/// A name from a request as an error may show it: short, one line.
+pub fn shown(name: &str) -> String {
+    name.chars().filter(|c| !c.is_control()).take(64).collect()
+}
+
 /// An error reply: what a request that made no job gets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{message}")]
@@ -145,6 +155,35 @@ impl RpcError {
         self
     }
 
+    /// A refusal of a parameter, with the parameter's name before the reason.
+    pub fn invalid(field: &str, why: impl std::fmt::Display) -> RpcError {
+        let field = shown(field);
+        RpcError::new(ErrorCode::InvalidParameter, format!("`{field}`: {why}")).field(field)
+    }
+
+    /// A refusal of a name that no thing of this kind has; the hint offers known names.
+    pub fn no_such<'a>(
+        field: &str,
+        kind: &str,
+        name: &str,
+        known: impl IntoIterator<Item = &'a str>,
+    ) -> RpcError {
+        let (name, known) = (shown(name), Vec::from_iter(known));
+        let hint = match (crate::nearest::nearest(&name, known.iter().copied()), known.len()) {
+            (Some(meant), _) => format!("did you mean `{meant}`?"),
+            (None, 0) => "there is none yet".to_owned(),
+            (None, ..=OFFERED_MAX) => format!("there are {}", known.join(", ")),
+            (None, count) => format!("there are {count}, such as {}", known[..3].join(", ")),
+        };
+        let message = format!("{NO_SUCH}{kind} {name:?}");
+        RpcError::new(ErrorCode::InvalidParameter, message).field(field).hint(hint)
+    }
+
+    /// Whether [`RpcError::no_such`] made this error, on whichever member.
+    pub fn is_no_such(&self) -> bool {
+        self.code == ErrorCode::InvalidParameter && self.message.starts_with(NO_SUCH)
+    }
+
     /// A refusal of something that a later version brings.
     pub fn not_in_this_version(field: impl Into<String>) -> RpcError {
         let field = field.into();
@@ -155,10 +194,15 @@ impl RpcError {
 
     /// The one answer for a job id that does not exist and for one that is hidden.
     pub fn unknown_job_id(id: &str) -> RpcError {
-        let shown: String = id.chars().filter(|c| !c.is_control()).take(64).collect();
+        let shown = shown(id);
         RpcError::new(ErrorCode::UnknownJobId, format!("there is no job with the id {shown:?}"))
             .field("id")
             .hint("job_history lists your jobs")
+    }
+
+    /// The sentence and the way out as one text.
+    pub fn with_hint(&self) -> String {
+        self.hint.iter().fold(self.message.clone(), |text, hint| format!("{text}; {hint}"))
     }
 
     /// The object in `error.data`.

@@ -23,13 +23,15 @@ const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 
 /// What each crate may import of the workspace. A crate without a row fails.
-const IMPORTS: [(&str, &[&str]); 12] = [
+const IMPORTS: [(&str, &[&str]); 14] = [
     ("tiebeam-proto", &[]),
     ("tiebeam-schema", &[]),
     ("tiebeam-core", &["tiebeam-proto", "tiebeam-schema"]),
     ("tiebeam-replica", &["tiebeam-proto", "tiebeam-core"]),
     ("tiebeam-executor", &["tiebeam-proto", "tiebeam-core"]),
-    ("tiebeam-jobs", &["tiebeam-proto", "tiebeam-core"]),
+    ("tiebeam-devices", &["tiebeam-proto", "tiebeam-core"]),
+    ("tiebeam-jobs", &["tiebeam-proto", "tiebeam-core", "tiebeam-devices"]),
+    ("tiebeamd-probe", &["tiebeam-proto", "tiebeam-devices"]),
     ("tiebeamd-front", &["tiebeam-proto"]),
     ("tiebeamd-store", &["tiebeam-proto"]),
     ("tiebeamd-host", &["tiebeam-proto", "tiebeam-executor", "tiebeamd-store"]),
@@ -44,6 +46,8 @@ const IMPORTS: [(&str, &[&str]); 12] = [
             "tiebeamd-front",
             "tiebeamd-store",
             "tiebeamd-host",
+            "tiebeam-devices",
+            "tiebeamd-probe",
         ],
     ),
     ("tiebeam", &["tiebeam-proto"]),
@@ -68,8 +72,14 @@ const IMPORTS: [(&str, &[&str]); 12] = [
 const TEST_IMPORTS: [(&str, &[&str]); 1] = [("tiebeamd-store", &["tiebeam"])];
 
 /// Crates that do no I/O, and what would let them.
-const PURE: [&str; 5] =
-    ["tiebeam-proto", "tiebeam-schema", "tiebeam-core", "tiebeam-replica", "tiebeam-executor"];
+const PURE: [&str; 6] = [
+    "tiebeam-devices",
+    "tiebeam-proto",
+    "tiebeam-schema",
+    "tiebeam-core",
+    "tiebeam-replica",
+    "tiebeam-executor",
+];
 const IMPURE: [&str; 14] = [
     "clap",
     "fs2",

@@ -15,6 +15,7 @@ pub mod changes;
 pub mod coerce;
 pub mod completion;
 pub mod config;
+pub mod devices;
 pub mod exec;
 pub mod exit;
 pub mod facts;

@@ -5,8 +5,8 @@ use super::failure::Failure;
 use super::options::Options;
 use super::session::Session;
 use super::{
-    cancel, completion, config, exec, file, follow, help, history, jobs, login, result, show,
-    start, status, verify, wait, what_happened,
+    cancel, completion, config, devices, exec, file, follow, help, history, jobs, login, result,
+    show, start, status, verify, wait, what_happened,
 };
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches};
 
@@ -35,7 +35,7 @@ fn run_matched<C: Run>(matches: &ArgMatches, session: &mut Session) -> Result<Ex
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [Command; 19] = [
+pub static COMMANDS: [Command; 20] = [
     row::<exec::Exec>(),
     row::<start::Start>(),
     row::<wait::Wait>(),
@@ -50,6 +50,7 @@ pub static COMMANDS: [Command; 19] = [
     row::<help::Help>(),
     row::<config::Config>(),
     row::<status::Status>(),
+    row::<devices::Devices>(),
     row::<login::Login>(),
     row::<login::Logout>(),
     row::<verify::Verify>(),

@@ -7,6 +7,7 @@ use crate::declaration::{Declaration, Param, Params, Type};
 use crate::path::{Path, UNREADABLE, is_readable};
 use crate::schema::is_name;
 use serde_json::{Map, Value, json};
+use tiebeam_proto::error::shown;
 use tiebeam_proto::limits::{NESTING_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
@@ -38,11 +39,6 @@ const KEYS: &str = "params, dry_run, volatile, request_id, wait_s, reason, deadl
 
 fn invalid(field: &str, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
-}
-
-/// A name from a request as an error may show it: short, one line.
-fn shown(name: &str) -> String {
-    name.chars().filter(|c| !c.is_control()).take(64).collect()
 }
 
 impl Kwargs {

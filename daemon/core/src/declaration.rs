@@ -181,6 +181,9 @@ pub struct Declaration {
     pub conceal: fn(&State, &Params) -> Vec<&'static str>,
     /// What else makes a call ill-formed or forbidden, from its parameters alone.
     pub precheck: fn(&Params) -> Result<(), RpcError>,
+    /// What State says against a call, such as an unknown name. Asked after the caller's rights,
+    /// and not for a repeated `request_id`. State may change before the job runs.
+    pub state_check: fn(&State, &Params) -> Result<(), RpcError>,
     /// The version that brought it.
     pub since: &'static str,
     /// The feature level from which on it is there.
@@ -222,6 +225,7 @@ impl Declaration {
         always_recorded: false,
         conceal: nothing_more,
         precheck: nothing_wrong,
+        state_check: |_, _| Ok(()),
         since: "0.1.0",
         since_level: 1,
     };

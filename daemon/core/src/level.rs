@@ -16,8 +16,10 @@ use crate::tree::Tree;
 pub const PER_NODE: u32 = 2;
 /// From this level on the history has a second chain, and events are records.
 pub const RECORDED: u32 = 3;
+/// From this level on the configuration has the sections of devices.
+pub const DEVICES: u32 = 4;
 /// One level more than the newest: that of the build for tests of upgrades.
-pub const NEXT: u32 = RECORDED + 1;
+pub const NEXT: u32 = DEVICES + 1;
 
 /// The newest feature level that this version supports. The feature `next-level` makes a build that
 /// stands for the next version, so that tests can upgrade to it. The shipped program has no such

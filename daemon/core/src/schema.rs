@@ -26,6 +26,9 @@ pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
     ("auditor", 489),
 ];
 
+/// The sections that describe devices. Their jobs check their rules, so a new rule needs no level.
+pub const DEVICE_SECTIONS: [&str; 4] = ["credentials", "devices", "profiles", "programs"];
+
 /// Why a configuration is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {why}")]
@@ -63,6 +66,7 @@ pub fn check(
     for section in &touched {
         match section.as_str() {
             "users" | "groups" | "nodes" | "settings" | "ssl" | "cluster" | "app" | "schemas" => {}
+            other if level >= crate::level::DEVICES && DEVICE_SECTIONS.contains(&other) => {}
             other => {
                 return Err(violation(&Path::root(), format!("there is no section {other:?}")));
             }

@@ -5,6 +5,7 @@
 //! node answers them. A panic in a call ends that call alone.
 
 use super::Shared;
+use super::connection::Connection;
 use super::seam::{Call, Caller, MethodClass, Source};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -91,6 +92,17 @@ fn inner_calls(params: &Params) -> Result<&Vec<Value>, RpcError> {
 }
 
 impl Context {
+    /// The context of one HTTP request.
+    pub fn new(
+        connection: &Connection,
+        caller: Option<Arc<Caller>>,
+        facts: Arc<RequestFacts>,
+    ) -> Context {
+        let shared = Arc::clone(&connection.shared);
+        let (source, stop) = (connection.peer.source(), shared.drain.stop().clone());
+        Context { shared, caller, facts, source, stop }
+    }
+
     /// Calls a method of the front or of the service.
     ///
     /// # Errors

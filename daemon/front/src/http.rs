@@ -9,6 +9,7 @@ use super::answer::{self, Answer, TIEBEAM_APPLIED};
 use super::body::{self, BodyError, Charged};
 use super::connection::{Connection, Role};
 use super::dispatch::Context;
+use super::facade;
 use super::facts::facts;
 use super::joining;
 use super::login::{Claim, challenge, claim};
@@ -30,6 +31,7 @@ use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX};
 enum Endpoint {
     Rpc,
     Rest,
+    Facade,
     Join,
     WebSocket,
     Master,
@@ -51,6 +53,7 @@ impl Endpoint {
             "/health/live" => Endpoint::Live,
             "/health/ready" => Endpoint::Ready,
             "/metrics" => Endpoint::Metrics,
+            _ if facade::covers(path) => Endpoint::Facade,
             _ => return None,
         })
     }
@@ -60,6 +63,7 @@ impl Endpoint {
         match self {
             Endpoint::Rpc | Endpoint::Rest | Endpoint::Join => "POST",
             Endpoint::WebSocket => "GET",
+            Endpoint::Facade => facade::METHODS,
             _ => "GET, HEAD",
         }
     }
@@ -108,7 +112,10 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
         let line = "a client certificate is required here (ssl.cert_verify)";
         return refused(&parts, body, answer::forbidden(line)).await;
     }
-    if parts.method == Method::OPTIONS && parts.headers.contains_key(ORIGIN) {
+    if parts.method == Method::OPTIONS
+        && parts.headers.contains_key(ORIGIN)
+        && found != Endpoint::Facade
+    {
         return origin::preflight(found.methods());
     }
     if !found.allows(&parts.method) {
@@ -117,6 +124,7 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
     let service = connection.shared.service.as_ref();
     match found {
         Endpoint::Rpc | Endpoint::Rest => call(connection, parts, body, found).await,
+        Endpoint::Facade => facade::answer(connection, &parts).await,
         Endpoint::Join => joining::join(connection, parts, body).await,
         Endpoint::WebSocket => ws::open(connection, parts).await,
         Endpoint::Master => probes::master(service, parts.uri.query()),
@@ -273,13 +281,7 @@ async fn run(
     let service = &shared.service;
     let (peer, node_id) = (&connection.peer, service.node_id());
     let facts = facts(message.protocol(), parts, peer, node_id, caller.as_deref(), bytes);
-    let context = Context {
-        shared: Arc::clone(shared),
-        caller,
-        facts: Arc::new(facts),
-        source: connection.peer.source(),
-        stop: shared.drain.stop().clone(),
-    };
+    let context = Context::new(connection, caller, Arc::new(facts));
     let (mut answer, every) = message.run(Arc::new(context)).await;
     match every {
         // Nothing was proposed: the master may have moved while the call was looked at.

@@ -3,7 +3,8 @@
 //! One request, file by file: `listen` or `unix` accepts and `admission` finds it a place;
 //! `handshake` does TLS by `tls`; `connection` runs hyper with the timers of `activity`; `http`
 //! checks `origin`, `login` and `body` in a fixed order; `message` picks the protocol, one
-//! of `jsonrpc`, `xmlrpc` and `rest`; beside them are `ws` and the `probes`. `dispatch` and `table`
+//! of `jsonrpc`, `xmlrpc` and `rest`; beside them are `ws`, the `facade` and the `probes`.
+//! `dispatch` and `table`
 //! bring the call to [`seam::Service`]; `facts` says what its record keeps; `answer` makes the
 //! response. `drain` ends all of it. Connections of other members go to the peers' door, after the
 //! ClientHello and before anything else.
@@ -18,6 +19,7 @@ pub mod body;
 pub mod connection;
 pub mod dispatch;
 pub mod drain;
+mod facade;
 pub mod facts;
 pub mod handshake;
 pub mod http;

@@ -5,6 +5,7 @@
 //! foreign `Host`; they are refused before anything else is looked at. Called by `http` first.
 
 use super::answer::{self, Answer};
+use super::facade::is_visit;
 use super::seam::Service;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -34,7 +35,7 @@ impl Refusal {
 
 /// Whether a browser says that it sent this request for a page.
 pub fn is_fetch(parts: &Parts) -> bool {
-    parts.headers.contains_key("sec-fetch-mode")
+    parts.headers.contains_key("sec-fetch-mode") && !is_visit(parts)
 }
 
 /// Checks `Origin`, `Sec-Fetch-Site` and, if `check_host`, `Host`.
@@ -43,8 +44,9 @@ pub fn check(parts: &Parts, service: &dyn Service, check_host: bool) -> Result<(
     let origin = header("origin");
     let site = header("sec-fetch-site");
     let named = parts.uri.authority().map(Authority::as_str).or_else(|| header("host"));
-    let foreign_site = site.is_some_and(|site| site != "none" && site != "same-origin");
-    // Some libraries for WebSockets name the address that they call; no page is served there.
+    let foreign_site =
+        site.is_some_and(|site| site != "none" && site != "same-origin") && !is_visit(parts);
+    // Some libraries for WebSockets name the address that they call; pages there run no script.
     let is_own = |origin: &str| {
         let own = origin.strip_prefix("https://");
         own.is_some_and(|own| named.is_some_and(|host| own.eq_ignore_ascii_case(host)))

@@ -15,6 +15,10 @@ use tiebeam_proto::{Params, RpcError};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
+/// The protocol of calls that come from `/api/v1`. The service passes those on to the master,
+/// because clients drop their login at a redirect.
+pub const FACADE: &str = "api";
+
 /// How a caller proved who he is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Via {

@@ -117,6 +117,8 @@ pub enum Authority {
     /// A job's declaration fixes program and arguments (`systemctl start …`): only
     /// `exec.enabled` applies, and the default user is the daemon's own.
     Declared,
+    /// The daemon's own program, as a probe: it runs whatever `exec` says.
+    BuiltIn,
 }
 
 /// A command to start.

@@ -167,6 +167,16 @@ impl Host {
         &self.inner.blobs
     }
 
+    /// The daemon's own binary.
+    pub fn own_program(&self) -> &Path {
+        &self.inner.shim
+    }
+
+    /// The policy that holds now.
+    pub fn policy(&self) -> Arc<ExecPolicy> {
+        self.inner.policy.load_full()
+    }
+
     /// Takes another policy, e.g. after the node settings were read again. Running commands go on.
     pub fn set_policy(&self, policy: ExecPolicy) {
         self.inner.policy.store(Arc::new(policy));

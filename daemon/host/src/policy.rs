@@ -81,6 +81,29 @@ impl Default for ExecPolicy {
 }
 
 impl ExecPolicy {
+    /// Whether this node runs programs that somebody names.
+    ///
+    /// # Errors
+    /// [`HostError::NotAllowed`].
+    pub fn check_enabled(&self) -> Result<(), HostError> {
+        if self.enabled {
+            return Ok(());
+        }
+        let reason = "this node runs no commands".to_owned();
+        Err(HostError::NotAllowed { setting: "exec.enabled", reason })
+    }
+
+    /// Decides about a site's check as about a caller's command: the program's file, and the user
+    /// and group to change to.
+    ///
+    /// # Errors
+    /// The policy forbids the program, or there is none.
+    pub fn allowance(&self, argv: &[String]) -> Result<(PathBuf, Option<(u32, u32)>), HostError> {
+        let Launch { program, account, .. } =
+            self.admit(&CommandSpec::new(argv), Authority::Caller)?;
+        Ok((program, account.change.then_some((account.uid, account.gid))))
+    }
+
     /// Decides about a command.
     ///
     /// # Errors
@@ -91,9 +114,8 @@ impl ExecPolicy {
         spec: &CommandSpec,
         authority: Authority,
     ) -> Result<Launch, HostError> {
-        if !self.enabled {
-            let reason = "this node runs no commands".to_owned();
-            return Err(HostError::NotAllowed { setting: "exec.enabled", reason });
+        if authority != Authority::BuiltIn {
+            self.check_enabled()?;
         }
         let program = self.program(spec, authority)?;
         let account = self.account(spec, authority)?;
@@ -117,7 +139,7 @@ impl ExecPolicy {
     fn program(&self, spec: &CommandSpec, authority: Authority) -> Result<PathBuf, HostError> {
         let named = spec.argv.first().map(String::as_str).unwrap_or_default();
         let found = self.find(named)?;
-        if authority == Authority::Declared {
+        if authority != Authority::Caller {
             return Ok(found);
         }
         if self.allow.iter().filter_map(|path| settle(path)).any(|path| path == found) {
@@ -151,7 +173,7 @@ impl ExecPolicy {
         let name = match (&spec.user, authority) {
             (Some(name), _) => Some(name.as_str()),
             (None, Authority::Caller) => self.users.first().map(String::as_str),
-            (None, Authority::Declared) => None,
+            (None, Authority::Declared | Authority::BuiltIn) => None,
         };
         let Some(user) = look_up(name, own)? else {
             let reason = format!("this node has no user {:?}", name.unwrap_or_default());

@@ -88,6 +88,13 @@ impl From<Refusal> for JobError {
     }
 }
 
+/// A refusal that State had no reason for when the call was admitted.
+impl From<RpcError> for JobError {
+    fn from(error: RpcError) -> JobError {
+        JobError::Failed(error.with_hint())
+    }
+}
+
 impl From<TreeError> for JobError {
     fn from(error: TreeError) -> JobError {
         JobError::Failed(error.to_string())

@@ -14,6 +14,7 @@ mod certificates;
 mod cluster;
 mod configuration;
 mod database;
+mod devices;
 pub mod error;
 mod history;
 mod job;

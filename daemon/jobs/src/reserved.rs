@@ -6,7 +6,7 @@
 use tiebeam_proto::RpcError;
 
 /// Whole names, in order.
-const NAMES: [&str; 35] = [
+const NAMES: [&str; 27] = [
     "config_confirm",
     "db_create",
     "db_delete",
@@ -21,16 +21,8 @@ const NAMES: [&str; 35] = [
     "firmware_full_update",
     "firmware_rolling_update",
     "firmware_update",
-    "hw_discover",
-    "hw_register",
     "node_history",
-    "node_ping",
-    "node_power",
-    "node_power_status",
     "node_reboot",
-    "node_report",
-    "node_sinfo",
-    "node_status",
     "node_suggest",
     "plugin_add",
     "plugin_list",
@@ -44,6 +36,18 @@ const NAMES: [&str; 35] = [
     "token_revoke",
 ];
 
+/// Names that were given up, each with the job that took its place: a node is a member.
+const REPLACED: [(&str, &str); 8] = [
+    ("hw_discover", "device_discover"),
+    ("hw_register", "device_set"),
+    ("node_ping", "device_status"),
+    ("node_power", "device_power"),
+    ("node_power_status", "device_status"),
+    ("node_report", "device_status"),
+    ("node_sinfo", "device_status"),
+    ("node_status", "device_status"),
+];
+
 /// What the names of whole families begin with.
 const FAMILIES: [&str; 7] = [
     "db_backup_",
@@ -55,14 +59,24 @@ const FAMILIES: [&str; 7] = [
     "st_volume_",
 ];
 
-/// Whether a later version brings a job of this name.
+fn successor(name: &str) -> Option<&'static str> {
+    REPLACED.iter().find(|(old, _)| *old == name).map(|(_, new)| *new)
+}
+
+/// Whether a later version brings a job of this name, or another job took its place.
 pub fn is_reserved(name: &str) -> bool {
-    NAMES.binary_search(&name).is_ok() || FAMILIES.iter().any(|family| name.starts_with(family))
+    NAMES.binary_search(&name).is_ok()
+        || successor(name).is_some()
+        || FAMILIES.iter().any(|family| name.starts_with(family))
 }
 
 /// The refusal of a call of a reserved job.
 pub fn refusal(name: &str) -> RpcError {
-    let shown: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
+    if let Some(job) = successor(name) {
+        let error = RpcError::invalid("name", format!("the job {name} has another name"));
+        return error.hint(format!("use {job}"));
+    }
+    let shown = tiebeam_proto::error::shown(name);
     RpcError {
         message: format!("the job {shown} is not built yet"),
         ..RpcError::not_in_this_version("name")
@@ -83,6 +97,10 @@ mod tests {
             assert!(error.message.contains(name), "{}", error.message);
             assert_eq!(error.code, ErrorCode::InvalidParameter);
             assert_eq!(error.hint.as_deref(), Some("not in this version"));
+        }
+        for (old, new) in REPLACED {
+            assert!(is_reserved(old) && crate::find(new).is_some(), "{old}");
+            assert_eq!(refusal(old).hint, Some(format!("use {new}")));
         }
         for job in crate::JOBS {
             assert!(!is_reserved(job.declaration.name), "{}", job.declaration.name);

@@ -186,6 +186,23 @@ impl Run {
         self.shared.world.command(wish)
     }
 
+    /// What an earlier run recorded under this key; else what `decide` comes to, which is recorded.
+    pub async fn decided<T: serde::Serialize + serde::de::DeserializeOwned>(
+        &self,
+        key: &str,
+        decide: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
+        let value = match self.world().recorded(key) {
+            Some(value) => value,
+            None => {
+                let value = json!(decide.await?);
+                self.world().record(key, value).await?
+            }
+        };
+        let unreadable = |_| JobError::Failed(format!("what is recorded as {key} cannot be read"));
+        serde_json::from_value(value).map_err(unreadable)
+    }
+
     /// A function that ended by itself has asked for all that earlier runs of it recorded; if not,
     /// it is another function now, and what it came to says nothing of what was done.
     fn is_the_same(&self) -> Result<(), JobError> {

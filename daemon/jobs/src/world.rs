@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::{Path, State, Tree};
+use tiebeam_devices::cell::Fault;
+use tiebeam_devices::order::{Act, Survey, Surveyed};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -47,6 +49,9 @@ pub struct CommandWish {
     /// Whether processes that it leaves behind run on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leave: bool,
+    /// An act on a device, which takes the place of `argv` and `stdin`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub act: Option<Act>,
 }
 
 /// Parts of a variable's name that say that its value is a secret, whatever it is.
@@ -208,6 +213,11 @@ pub trait World: Send + Sync {
     /// Runs a command, for [`Run::command`](crate::Run::command), which notes what a job asks for:
     /// intent, start, result, each durable. Returns its recorded result at once if it has one.
     fn command(&self, wish: CommandWish) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
+    /// Has a member look at devices. The log gets nothing of a survey.
+    fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, Surveyed> {
+        let _ = (node, survey);
+        Box::pin(async { Err(Fault::Failed.because("no device can be reached from here")) })
+    }
     /// A command that an earlier run of this job recorded and that is not among those that this run
     /// asked for, if there is one.
     fn unasked(&self, asked: &BTreeSet<String>) -> Option<String> {

@@ -9,6 +9,7 @@
 pub mod flight;
 pub mod logins;
 pub mod past;
+pub mod probe;
 pub mod propose;
 pub mod published;
 pub mod records;
@@ -69,6 +70,8 @@ pub struct Engine {
     pub job_files: Arc<tiebeamd_store::jobfile::Metrics>,
     /// Processes on this node.
     pub host: Host,
+    /// The process that looks at devices.
+    pub probe: probe::Probe,
     /// What this node saw and the cluster may not know yet.
     pub notices: Arc<Notices>,
     /// Logins.

@@ -9,6 +9,7 @@ pub mod identity;
 pub mod keys;
 pub mod last_run;
 pub mod logging;
+pub mod machine;
 pub mod node_chain;
 pub mod notices;
 pub mod reserve;

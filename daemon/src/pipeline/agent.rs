@@ -145,14 +145,14 @@ async fn held(engine: &Engine, tending: &Tending, end: CommandEnd) -> CommandEnd
 
 async fn start(engine: &Engine, id: &str, command: &Command) -> Saw {
     wait_for_key(&engine.keys.cluster, &command.spec).await;
-    let Some(start) = start_of(engine, id, command) else { return Saw::Sealed };
+    let Some(start) = start_of(engine, id, command).await else { return Saw::Sealed };
     match engine.host.start(start).await {
         Ok(()) | Err(HostError::Unknown { .. }) => Saw::Started,
         Err(error) => Saw::Unrun(error.chain()),
     }
 }
 
-fn start_of(engine: &Engine, id: &str, command: &Command) -> Option<CommandStart> {
+async fn start_of(engine: &Engine, id: &str, command: &Command) -> Option<CommandStart> {
     let opened = engine.keys.cluster.open(&command.spec).ok()?;
     let wish: CommandWish = serde_json::from_slice(opened.expose()).ok()?;
     let mut spec = CommandSpec::new(wish.argv.iter().map(String::as_str));
@@ -166,12 +166,20 @@ fn start_of(engine: &Engine, id: &str, command: &Command) -> Option<CommandStart
     spec.secrets = wish.secrets().map(|text| zeroize::Zeroizing::new(text.to_owned())).collect();
     spec.stdin_is_secret = true;
     spec.leave = wish.leave;
+    let authority = match wish.act {
+        Some(act) => {
+            super::devices::as_command(engine, act, &mut spec).await;
+            Authority::BuiltIn
+        }
+        None if wish.own => Authority::Declared,
+        None => Authority::Caller,
+    };
     Some(CommandStart {
         job: id.to_owned(),
         key: command.key.clone(),
         epoch: command.epoch,
         digest: command.digest.clone(),
-        authority: if wish.own { Authority::Declared } else { Authority::Caller },
+        authority,
         spec,
     })
 }

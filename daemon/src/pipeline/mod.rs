@@ -1,11 +1,13 @@
 //! The life of a job on the master: admission and proposal (`submit`), scheduling, running and the
 //! committed stamp (`conductor`), the outside that job functions ask for (`world`), commands
 //! (`command`) and parts that are jobs of their own (`part`), what commands print while they run
-//! (`live`), and on every node the commands it is to run (`agent`).
+//! (`live`), and on every node the commands it is to run (`agent`). `devices` brings surveys and
+//! acts to a probe.
 
 pub mod agent;
 mod command;
 pub mod conductor;
+pub mod devices;
 pub mod execute;
 pub mod live;
 mod part;

@@ -99,6 +99,7 @@ async fn start_admitted(engine: &Arc<Engine>, admitted: Admitted) -> Result<Star
     if let Some(id) = admitted.call.made_before(&state) {
         return Ok(Started { id, record: None });
     }
+    (admitted.job.declaration.state_check)(&state, &admitted.call.params)?;
     check_room(engine, admitted.job.declaration.kind)?;
     let engine = engine.clone();
     let task = tokio::spawn(async move { run(&engine, admitted).await });
@@ -129,6 +130,7 @@ pub async fn volatile(
         return Err(ProposeError::NotMaster.to_rpc(true));
     }
     let submit::Admitted { user, params, nonce, .. } = admitted.call;
+    (job.declaration.state_check)(&state, &params)?;
     let facts = WorldFacts { nonce, live: None };
     let plan = execute::once(engine, job, &user, &params, state, facts, false).await;
     let id = engine.volatile.next_id();

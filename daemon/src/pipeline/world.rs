@@ -19,6 +19,8 @@ use std::time::Duration;
 use tiebeam_core::apply::incarnate::GAP;
 use tiebeam_core::apply::retention::TREE_EVERY;
 use tiebeam_core::{Path, State, Tree, diff};
+use tiebeam_devices::cell::Fault;
+use tiebeam_devices::order::{Survey, Surveyed};
 use tiebeam_executor::command::{recorded, unasked};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::world::{
@@ -274,6 +276,19 @@ impl World for JobWorld {
             })?;
             command::run(&engine, live, wish).await
         })
+    }
+
+    fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, Surveyed> {
+        let (engine, is_live) = (self.engine.clone(), self.facts.live.is_some());
+        let look = self.unless_stopped(async move {
+            tokio::select! {
+                found = super::devices::survey(&engine, node, survey) => Some(found),
+                // A caller waits for the answer. A live job goes on under the next master instead.
+                () = engine.stop.cancelled(), if !is_live => None,
+            }
+        });
+        let stopped = || Err(Fault::Late.because("the look was stopped"));
+        Box::pin(async move { look.await.flatten().unwrap_or_else(stopped) })
     }
 
     fn unasked(&self, asked: &BTreeSet<String>) -> Option<String> {

@@ -155,6 +155,7 @@ impl Own {
         let inbox = Box::new(replica.inbox());
         let engine = Arc::new(Engine {
             space: Arc::new(crate::home::space::Space::new(&data)),
+            probe: crate::engine::probe::Probe::new(host.own_program().to_owned(), &data),
             data,
             settings: ArcSwap::from_pointee(settings),
             keys,

@@ -17,8 +17,8 @@ use tiebeam_core::State;
 use tiebeam_core::member::RaftId;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::seam::{
-    Call, Caller, Credentials, Events, JoinCall, LoginError, Master, MethodClass, Place, Service,
-    Source, Standing,
+    Call, Caller, Credentials, Events, FACADE, JoinCall, LoginError, Master, MethodClass, Place,
+    Service, Source, Standing,
 };
 
 /// How often one call follows a master that moves.
@@ -154,7 +154,8 @@ impl Service for Node {
     ) -> BoxFuture<'static, Result<Value, RpcError>> {
         let engine = self.0.clone();
         let class = self.method_class(&method);
-        let passes = self.forwards() || call.source == Source::Unix;
+        let passes =
+            self.forwards() || call.source == Source::Unix || call.facts.protocol == FACADE;
         Box::pin(async move {
             if class != MethodClass::Master || !passes {
                 return methods::run(engine, call, &method, params).await;

@@ -133,6 +133,7 @@ async fn answer(engine: Arc<Engine>, from: PeerId, request: Request<Incoming>) -
         (&Method::POST, ["blob", digest]) => keep_blob(&engine, from, digest, &body).await,
         (&Method::GET, ["debug", from, to]) => debug(&engine, from, to).await,
         (&Method::POST, ["output"]) => output(&engine, &body).await,
+        (&Method::POST, ["survey"]) => survey(&engine, from, &body).await,
         (&Method::GET, ["ca-key"]) => ca_key(&engine, from),
         (&Method::GET, ["cluster-key", number]) => cluster_key(&engine, from, number),
         (&Method::POST, ["certificate"]) => certificate(&engine, from, &body),
@@ -357,6 +358,18 @@ async fn output(engine: &Engine, body: &[u8]) -> PeerAnswer {
         Some(live) => plain(StatusCode::OK, serde_json::to_vec(&live).unwrap_or_default()),
         None => refuse(StatusCode::NOT_FOUND, "no such command runs here"),
     }
+}
+
+/// A look at devices, for the master alone: only there have the caller's rights been checked.
+async fn survey(engine: &Engine, from: PeerId, body: &[u8]) -> PeerAnswer {
+    if !engine.cluster.follows(from.raft_id) {
+        return refuse(StatusCode::FORBIDDEN, "only the master asks for surveys");
+    }
+    let Ok(survey) = serde_json::from_slice(body) else {
+        return refuse(StatusCode::BAD_REQUEST, "the survey cannot be read");
+    };
+    let found = crate::pipeline::devices::survey_here(engine, survey).await;
+    plain(StatusCode::OK, serde_json::to_vec(&found).unwrap_or_default())
 }
 
 /// The authority's key, for a voter that does not have it yet.

@@ -104,16 +104,11 @@ async fn remove_each(run: &Run) -> Result<Value, JobError> {
 /// begins; a run on another master goes on with what is recorded: nodes are gone or going by then,
 /// and who is the master or answers is not what it was.
 async fn decide(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
-    let order = match run.world().recorded(ORDER) {
-        Some(order) => order,
-        None => {
-            let nodes = in_order(run, select::find_nodes(run, "nid")?);
-            check_steps(run, &nodes, force).await?;
-            run.world().record(ORDER, json!(nodes)).await?
-        }
+    let order = async {
+        let nodes = in_order(run, select::find_nodes(run, "nid")?);
+        check_steps(run, &nodes, force).await.and(Ok(nodes))
     };
-    serde_json::from_value(order)
-        .map_err(|_| JobError::failed("what is recorded of this job is no list of nodes"))
+    run.decided(ORDER, order).await
 }
 
 /// Learners first, then voters that do not answer, and the master last: it hands its place over

@@ -30,6 +30,7 @@ pub(crate) fn only_app(params: &Params) -> Result<(), RpcError> {
         "ssl" => "cert_update or general_settings",
         "nodes" => "the jobs of the group cluster",
         "schemas" => "config_schema_set",
+        section if schema::DEVICE_SECTIONS.contains(&section) => "the jobs of the group devices",
         _ => "a path below app",
     };
     Err(RpcError::new(ErrorCode::Forbidden, "only paths below `app` can be changed by this job")

@@ -10,6 +10,7 @@ use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
+use tiebeam_core::schema::DEVICE_SECTIONS;
 use tiebeam_core::{Path, State};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -21,7 +22,7 @@ pub(crate) static JOB: Job = Job {
         description: "Everything, or what is at `path`, becomes what it was at `revision`; the \
                       revisions between stay in the history. Never brought back: passwords, \
                       keys, tokens, secrets and logins that were taken away (a user who comes \
-                      back cannot log in until user_modify and user_passwd). Nodes and the \
+                      back cannot log in until user_modify and user_passwd). Nodes, devices and the \
                       cluster's identity are not touched. A section is touched only if the \
                       caller may use that section's jobs. What was left out is in the warnings. \
                       Use dry_run to see the diff first. Returns the diff.",
@@ -58,6 +59,10 @@ fn check(params: &Params) -> Result<(), RpcError> {
             let error = RpcError::new(ErrorCode::Forbidden, text).field("path");
             Err(error.hint("use the jobs of the group cluster"))
         }
+        (section, _) if DEVICE_SECTIONS.contains(&section) => {
+            let error = invalid("path", "devices and what they use are not rolled back");
+            Err(error.hint("device_import takes the `devices` of an older revision as yaml"))
+        }
         ("ssl", Some(name)) if restore::CERTIFICATE.contains(&&**name) => {
             let error = invalid("path", "a certificate is rolled back with all of `ssl`");
             Err(error.hint("use cert_update to put another certificate in place"))
@@ -92,7 +97,8 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
         rollback::section(&run, &at, then.value(&at).as_ref(), &mut left_out)?;
     }
     if wanted.is_root() {
-        for section in ["cluster", "nodes"].map(|name| path(&[name])) {
+        for section in ["cluster", "nodes"].iter().chain(&DEVICE_SECTIONS).map(|name| path(&[name]))
+        {
             if run.state().config.value(&section) != then.value(&section) {
                 left_out.push(format!("{section}: is not rolled back"));
             }

@@ -49,6 +49,7 @@ pub fn node(engine: &Engine, node: u32) -> Value {
         "booted": booted(),
         "wall_us": crate::home::clock::wall_now().0,
         "load": load,
+        "machine": crate::home::machine::facts(),
         "disk": {"free_bytes": free, "bytes": all, "enough": engine.space.is_enough(),
                  "reserve_bytes": engine.space.reserve_bytes()},
         "history": {

@@ -1,0 +1,79 @@
+//! What one check found of one device.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Characters that are kept of a text that a device or program sent.
+const TEXT_CHARS_MAX: usize = 500;
+
+/// A value, null where the check does not apply, or the reason why there is no value.
+pub type Cell = Result<Value, Miss>;
+
+/// How a check went wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fault {
+    /// The device answered that something is wrong.
+    Bad,
+    /// There was no answer in time.
+    Silent,
+    /// There was a definite no.
+    Refused,
+    /// The key or the machine is not the trusted one.
+    Changed,
+    /// The check needs a login that did not work.
+    Skipped,
+    /// The survey ended before the check did.
+    Late,
+    /// The member could not look.
+    #[serde(other)]
+    Failed,
+}
+
+/// A fault and its explanation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Miss {
+    /// The kind.
+    pub fault: Fault,
+    /// One line for the operator.
+    pub why: String,
+}
+
+impl Fault {
+    /// The word in the table.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Fault::Bad => "bad",
+            Fault::Silent => "silent",
+            Fault::Refused | Fault::Changed => "refused",
+            Fault::Skipped => "skipped",
+            Fault::Late | Fault::Failed => "failed",
+        }
+    }
+
+    /// This fault with an explanation.
+    pub fn because(self, why: impl AsRef<str>) -> Miss {
+        Miss { fault: self, why: line(why.as_ref()) }
+    }
+}
+
+impl std::fmt::Display for Miss {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{}: {}", self.fault.word(), self.why)
+    }
+}
+
+/// A foreign text as one short line, which every protocol and terminal can carry.
+pub fn line(text: &str) -> String {
+    printable(text).take(TEXT_CHARS_MAX).collect()
+}
+
+/// The characters of a trimmed text, with blanks for control characters.
+pub fn printable(text: &str) -> impl Iterator<Item = char> {
+    text.trim().chars().map(|c| if c.is_control() { ' ' } else { c })
+}
+
+/// The cell of a check that has no other value.
+pub fn ok() -> Cell {
+    Ok("ok".into())
+}

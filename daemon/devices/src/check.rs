@@ -1,0 +1,116 @@
+//! The checks: each is a column of the table.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// One check. `daemon/docs/devices.md` says what each one gives.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+#[expect(missing_docs, reason = "the manual has the table of checks")]
+pub enum Check {
+    State,
+    Echo,
+    Port(u16),
+    Bmc,
+    Power,
+    Health,
+    Ssh,
+    Boot,
+    Uptime,
+    Load,
+    Users,
+    Jobs,
+    Df(String),
+    Mount(String),
+    Slurm,
+    Reason,
+    Since,
+    /// Any other name: the registry says whether there is such a program.
+    Program(String),
+}
+
+/// The checks without an argument.
+pub const NAMED: [(&str, Check); 14] = [
+    ("state", Check::State),
+    ("echo", Check::Echo),
+    ("bmc", Check::Bmc),
+    ("power", Check::Power),
+    ("health", Check::Health),
+    ("ssh", Check::Ssh),
+    ("boot", Check::Boot),
+    ("uptime", Check::Uptime),
+    ("load", Check::Load),
+    ("users", Check::Users),
+    ("jobs", Check::Jobs),
+    ("slurm", Check::Slurm),
+    ("reason", Check::Reason),
+    ("since", Check::Since),
+];
+
+/// The names that existing dashboards use.
+const ALIASES: [(&str, Check); 4] = [
+    ("ping", Check::Echo),
+    ("ipmi", Check::Power),
+    ("ipmi-state", Check::Power),
+    ("ipmi-reachable", Check::Bmc),
+];
+
+impl Check {
+    /// The check of this name.
+    pub fn named(name: &str) -> Check {
+        let plain = NAMED.into_iter().chain(ALIASES).find(|(known, _)| *known == name);
+        let is_path = |path: &str| {
+            // Users who may only look name paths, so quoting is not the only guard.
+            let is_odd = |c: char| c.is_control() || "'\"\\".contains(c);
+            path.starts_with('/') && path.len() <= 255 && !path.contains(is_odd)
+        };
+        let with_argument = || match name.split_once(':') {
+            Some(("port", port)) => port.parse().ok().filter(|port| *port > 0).map(Check::Port),
+            Some(("df", path)) if is_path(path) => Some(Check::Df(path.to_owned())),
+            Some(("mount", path)) if is_path(path) => Some(Check::Mount(path.to_owned())),
+            _ => Some(format!("/{}", name.strip_prefix("df_")?))
+                .filter(|p| is_path(p))
+                .map(Check::Df),
+        };
+        let built_in = plain.map(|(_, check)| check).or_else(with_argument);
+        built_in.unwrap_or_else(|| Check::Program(name.to_owned()))
+    }
+
+    /// Whether the one ssh login answers this check.
+    pub const fn logs_in(&self) -> bool {
+        use Check::{Boot, Df, Jobs, Load, Mount, Ssh, Uptime, Users};
+        matches!(self, Ssh | Boot | Uptime | Load | Users | Jobs | Df(_) | Mount(_))
+    }
+
+    /// Whether the one `sinfo` answers this check.
+    pub const fn asks_slurm(&self) -> bool {
+        matches!(self, Check::Slurm | Check::Reason | Check::Since)
+    }
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Check::Port(port) => write!(out, "port:{port}"),
+            Check::Df(path) => write!(out, "df:{path}"),
+            Check::Mount(path) => write!(out, "mount:{path}"),
+            Check::Program(name) => out.write_str(name),
+            plain => {
+                let found = NAMED.into_iter().find(|(_, check)| check == plain);
+                out.write_str(found.map_or("", |(name, _)| name))
+            }
+        }
+    }
+}
+
+impl From<String> for Check {
+    fn from(name: String) -> Check {
+        Check::named(&name)
+    }
+}
+
+impl From<Check> for String {
+    fn from(check: Check) -> String {
+        check.to_string()
+    }
+}

@@ -1,0 +1,313 @@
+//! One device: its entry in the configuration, and the same with its profiles filled in.
+
+use crate::address::{Address, is_word};
+use crate::condition::Condition;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_proto::RpcError;
+
+/// Fields that describe one machine, and so stand in no profile.
+pub const OWN_FIELDS: [&str; 7] = ["also", "groups", "is", "labels", "node", "pins", "profile"];
+
+/// The fields of a device or profile. `daemon/docs/devices.md` says what each one means.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[expect(missing_docs, reason = "the manual has the table of fields")]
+pub struct Entry {
+    pub address: Option<String>,
+    pub also: Vec<String>,
+    pub bmc: Option<BmcEntry>,
+    pub checks: Vec<String>,
+    pub down_s: Option<u16>,
+    pub groups: Vec<String>,
+    pub is: Identity,
+    pub labels: BTreeMap<String, String>,
+    pub node: Option<u32>,
+    pub pins: Pins,
+    pub profile: Option<String>,
+    pub scheduler: Option<Scheduler>,
+    pub ssh: Option<SshEntry>,
+    pub via: Option<Value>,
+    pub want: BTreeMap<String, Condition>,
+}
+
+/// The workload manager that knows a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Scheduler {
+    /// Asked by `sinfo`.
+    Slurm,
+}
+
+/// The field `bmc`.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a map such as {address: n1-bmc}")]
+pub struct BmcEntry {
+    kind: Protocol,
+    address: Option<String>,
+    /// The name of the login.
+    pub credential: Option<String>,
+    system: Option<String>,
+    authority: Option<String>,
+    answer_s: Option<u16>,
+}
+
+/// The field `ssh`.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a map such as {user: root}")]
+pub struct SshEntry {
+    user: Option<String>,
+    port: Option<u16>,
+    /// The name of the private key.
+    pub credential: Option<String>,
+}
+
+/// What a BMC speaks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Protocol {
+    /// Over HTTPS.
+    #[default]
+    Redfish,
+    /// Version 2, over UDP.
+    Ipmi,
+}
+
+impl Protocol {
+    /// The port of an address that names none.
+    pub const fn port(self) -> u16 {
+        match self {
+            Protocol::Redfish => 443,
+            Protocol::Ipmi => 623,
+        }
+    }
+}
+
+/// What `device_trust` noted of the way to a device.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pins {
+    /// SHA-256 of the BMC's public key, so a renewed certificate with the old key passes.
+    pub bmc: Option<String>,
+    /// The system's path in Redfish: with the path a look is one request.
+    pub system: Option<String>,
+    /// The cipher suite of IPMI.
+    pub cipher: Option<u8>,
+    /// The whole host key, because OpenSSH cannot be given a fingerprint.
+    pub ssh: Option<String>,
+}
+
+/// Which machine a BMC says that it manages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Identity {
+    /// The manufacturer.
+    pub maker: Option<String>,
+    /// The model.
+    pub model: Option<String>,
+    /// The serial number.
+    pub serial: Option<String>,
+    /// The system's UUID, in lower case.
+    pub uuid: Option<String>,
+}
+
+impl Identity {
+    /// The facts by their names.
+    pub fn facts(&self) -> [(&'static str, Option<&str>); 4] {
+        let Identity { maker, model, serial, uuid } = self;
+        [("serial", serial), ("uuid", uuid), ("model", model), ("maker", maker)]
+            .map(|(name, fact)| (name, fact.as_deref()))
+    }
+
+    /// Why `seen` is another machine. A fact that one side lacks proves nothing.
+    pub fn contradiction(&self, seen: &Identity) -> Option<String> {
+        self.facts().into_iter().zip(seen.facts()).find_map(|((name, noted), (_, seen))| {
+            let (noted, seen) = noted.zip(seen).filter(|(a, b)| !a.eq_ignore_ascii_case(b))?;
+            Some(format!("another machine answers: its {name} is {seen}, not {noted}"))
+        })
+    }
+}
+
+/// The way to a device's BMC.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Bmc {
+    /// What the BMC speaks.
+    pub kind: Protocol,
+    /// Always with a port.
+    pub address: Address,
+    /// The name of the login.
+    pub credential: Option<String>,
+    /// The id of the device among the BMC's systems.
+    pub system: Option<String>,
+    /// Certificates of the authorities that may vouch for the BMC, PEM.
+    pub authority: Option<String>,
+    /// Seconds that an answer may take.
+    pub answer_s: Option<u16>,
+}
+
+/// The way to log in to a device.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ssh {
+    /// Without one, the credential's user or the site's configuration decides.
+    pub user: Option<String>,
+    /// The name of the private key.
+    pub credential: Option<String>,
+}
+
+/// What the probe has to know of a device.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Target {
+    /// The device's own name.
+    pub name: String,
+    /// The port, if any, is that of ssh.
+    pub address: Address,
+    /// The way to the BMC.
+    pub bmc: Option<Bmc>,
+    /// The way to log in.
+    pub ssh: Option<Ssh>,
+    /// The keys that are trusted.
+    pub pins: Pins,
+    /// The machine that is expected.
+    pub is: Identity,
+    /// For placeholders.
+    pub labels: BTreeMap<String, String>,
+    /// The ports among the device's own checks.
+    pub ports: Vec<u16>,
+}
+
+/// A device with its profiles filled in.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Device {
+    /// The merged fields.
+    pub entry: Entry,
+    /// The addresses that follow from the fields.
+    pub target: Target,
+}
+
+/// Reads a map of fields, none of which is mandatory.
+///
+/// # Errors
+/// Names the first field that is unknown or has the wrong type.
+pub fn read_fields<T: DeserializeOwned>(fields: &Value) -> Result<T, RpcError> {
+    T::deserialize(fields).map_err(|error| {
+        let mut each = fields.as_object().into_iter().flatten();
+        let wrong = each.find(|(name, value)| T::deserialize(json!({*name: value})).is_err());
+        RpcError::invalid(wrong.map_or("as", |(name, _)| name), error)
+    })
+}
+
+/// Refuses a text that cannot name a device, group, label, profile, program or credential.
+///
+/// # Errors
+/// Names `field`.
+pub fn check_name(field: &str, name: &str) -> Result<(), RpcError> {
+    if ["all", "sinfo"].iter().any(|word| word.eq_ignore_ascii_case(name)) {
+        return Err(RpcError::invalid(field, "`all` and `sinfo` are reserved; take another name"));
+    }
+    let form =
+        "a name has 1 to 63 letters, digits, `-`, `_` and `.`, and begins with no `-` or `.`";
+    if is_word(name, 63) { Ok(()) } else { Err(RpcError::invalid(field, form)) }
+}
+
+impl Entry {
+    /// Checks what the types leave open.
+    ///
+    /// # Errors
+    /// Names the field.
+    pub fn check(&self) -> Result<(), RpcError> {
+        self.also.iter().try_for_each(|name| check_name("also", name))?;
+        self.groups.iter().try_for_each(|name| check_name("groups", name))?;
+        self.labels.keys().try_for_each(|name| check_name("labels", name))?;
+        if self.is.facts().iter().any(|(fact, _)| self.labels.contains_key(*fact)) {
+            let why = "maker, model, serial and uuid are what the BMC says; take another name";
+            return Err(RpcError::invalid("labels", why));
+        }
+        if self.ssh.iter().flat_map(|ssh| &ssh.user).any(|user| !is_word(user, 64)) {
+            return Err(RpcError::invalid("ssh", "a user has letters, digits, `-`, `_` and `.`"));
+        }
+        if self.via.is_some() && self.members().is_empty() {
+            return Err(RpcError::invalid("via", "name members by id, name or label=value"));
+        }
+        Ok(())
+    }
+
+    /// The selectors of the members that reach the device.
+    pub fn members(&self) -> Vec<String> {
+        let one = |via: &Value| match via {
+            Value::Number(id) => Some(id.to_string()),
+            other => other.as_str().map(str::to_owned),
+        };
+        match &self.via {
+            Some(Value::Array(list)) => list.iter().filter_map(one).collect(),
+            via => via.iter().filter_map(one).collect(),
+        }
+    }
+
+    /// The device of this name with these fields.
+    ///
+    /// # Errors
+    /// An address is missing or malformed.
+    pub fn into_device(self, name: &str) -> Result<Device, RpcError> {
+        let port = |check: &String| check.strip_prefix("port:")?.parse().ok();
+        let mut target = Target {
+            name: name.to_owned(),
+            ssh: self.ssh.clone().map(|SshEntry { user, credential, .. }| Ssh { user, credential }),
+            pins: self.pins.clone(),
+            is: self.is.clone(),
+            labels: self.labels.clone(),
+            ports: self.checks.iter().filter_map(port).collect(),
+            ..Target::default()
+        };
+        let address = target.locate("address", self.address.as_deref().unwrap_or(name))?;
+        target.address = address.or_port(self.ssh.as_ref().and_then(|ssh| ssh.port));
+        if let Some(bmc) = self.bmc.clone() {
+            let BmcEntry { kind, address, credential, system, authority, answer_s } = bmc;
+            let address = address.ok_or_else(|| RpcError::invalid("bmc", "give its `address`"))?;
+            let address = target.locate("bmc", &address)?.or_port(Some(kind.port()));
+            target.bmc = Some(Bmc { kind, address, credential, system, authority, answer_s });
+        }
+        Ok(Device { entry: self, target })
+    }
+}
+
+impl Target {
+    /// The names of the credentials that the device needs.
+    pub fn credentials(&self) -> impl Iterator<Item = &String> {
+        let of_bmc = self.bmc.iter().flat_map(|bmc| &bmc.credential);
+        of_bmc.chain(self.ssh.iter().flat_map(|ssh| &ssh.credential))
+    }
+
+    fn locate(&self, field: &str, template: &str) -> Result<Address, RpcError> {
+        let address = self.fill(template).and_then(|text| Address::parse(&text));
+        address.map_err(|why| RpcError::invalid(field, why))
+    }
+
+    /// A text with its placeholders filled in. Other braces stay: arguments of awk have some.
+    ///
+    /// # Errors
+    /// The device lacks the label or the BMC that the text names.
+    pub fn fill(&self, template: &str) -> Result<String, String> {
+        let mut pieces = template.split('{');
+        let mut text = pieces.next().unwrap_or_default().to_owned();
+        for piece in pieces {
+            let (key, rest) = piece.split_once('}').unwrap_or(("", piece));
+            let value = match (key, key.strip_prefix("label:")) {
+                ("name", _) => Some(&self.name),
+                ("address", _) => Some(&self.address.host),
+                ("bmc", _) => self.bmc.as_ref().map(|bmc| &bmc.address.host),
+                (_, Some(label)) => self.labels.get(label),
+                _ => {
+                    text.extend(["{", piece]);
+                    continue;
+                }
+            };
+            text.extend([value.ok_or_else(|| format!("the device has no {key}"))?.as_str(), rest]);
+        }
+        Ok(text)
+    }
+}

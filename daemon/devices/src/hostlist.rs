@@ -1,0 +1,159 @@
+//! Host lists as Slurm and pdsh write them: `n[0001-0100,0200].rack3,login1`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Names that one list may stand for: more than a configuration has room for.
+pub const NAMES_MAX: usize = 32_768;
+/// Bytes of one name, as in DNS.
+const NAME_BYTES_MAX: usize = 253;
+
+/// The items of a list: commas inside brackets do not separate.
+pub fn items(list: &str) -> impl Iterator<Item = &str> {
+    let mut inside = false;
+    let separates = move |c: char| {
+        inside = (inside || c == '[') && c != ']';
+        c == ',' && !inside
+    };
+    list.split(separates).map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// The names that a list stands for, in its order.
+///
+/// # Errors
+/// A range is malformed, or the list is too long.
+pub fn expand(list: &str) -> Result<Vec<String>, String> {
+    let mut names = Vec::new();
+    for item in items(list) {
+        names.extend(expand_item(item, NAMES_MAX - names.len())?);
+    }
+    Ok(names)
+}
+
+fn too_many() -> String {
+    format!("a list stands for {NAMES_MAX} names at most, each of {NAME_BYTES_MAX} bytes at most")
+}
+
+fn expand_item(mut rest: &str, room: usize) -> Result<Vec<String>, String> {
+    let mut names = vec![String::new()];
+    while !rest.is_empty() {
+        let (parts, after) = match rest.strip_prefix('[') {
+            Some(open) => {
+                let (ranges, after) = open.split_once(']').ok_or("a `[` has no `]`")?;
+                (numbers(ranges)?, after)
+            }
+            None => {
+                let (text, after) = rest.split_at(rest.find('[').unwrap_or(rest.len()));
+                (vec![text.to_owned()], after)
+            }
+        };
+        if names.len() * parts.len() > room || names[0].len() + parts[0].len() > NAME_BYTES_MAX {
+            return Err(too_many());
+        }
+        let longer = names.iter().flat_map(|a| parts.iter().map(move |b| format!("{a}{b}")));
+        (names, rest) = (longer.collect(), after);
+    }
+    Ok(names)
+}
+
+/// The numbers of `01-03,7`, each as wide as the first of its range.
+fn numbers(ranges: &str) -> Result<Vec<String>, String> {
+    let mut all = Vec::new();
+    for range in ranges.split(',').map(str::trim) {
+        let (low, high) = range.split_once('-').unwrap_or((range, range));
+        let bounds = number(low).zip(number(high)).filter(|(first, last)| first <= last);
+        let (first, last) = bounds.ok_or("a range has rising numbers, such as [01-20,30]")?;
+        if all.len() + (last - first) as usize >= NAMES_MAX {
+            return Err(too_many());
+        }
+        all.extend((first..=last).map(|number| format!("{number:0width$}", width = low.len())));
+    }
+    Ok(all)
+}
+
+fn number(digits: &str) -> Option<u32> {
+    let fits = digits.len() <= 9 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    digits.parse().ok().filter(|_| fits)
+}
+
+/// A name cut around each of its numbers: text before, digits, text behind.
+fn cuts(name: &str) -> impl Iterator<Item = (&str, &str, &str)> {
+    let runs = name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+    let cut = runs.scan(0, move |end, run| {
+        let start = std::mem::replace(end, *end + run.len());
+        Some((&name[..start], &name[start..*end], &name[*end..]))
+    });
+    // The brackets of an IPv6 address would be taken for a range.
+    cut.filter(move |(_, digits, _)| number(digits).is_some() && !name.contains('['))
+}
+
+/// A short list that stands for these names.
+pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let names: BTreeSet<&str> = names.into_iter().collect();
+    let mut alike: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+    for (before, _, behind) in names.iter().flat_map(|name| cuts(name)) {
+        *alike.entry((before, behind)).or_default() += 1;
+    }
+    let mut items = BTreeSet::new();
+    let mut families: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
+    for name in names {
+        match cuts(name).max_by_key(|(before, _, behind)| alike[&(*before, *behind)]) {
+            Some((before, digits, behind)) => {
+                families.entry((before, behind)).or_default().push(digits);
+            }
+            None => drop(items.insert(name.to_owned())),
+        }
+    }
+    items.extend(families.into_iter().map(|((before, behind), digits)| match digits[..] {
+        [only] => format!("{before}{only}{behind}"),
+        _ => format!("{before}[{}]{behind}", ranges(digits)),
+    }));
+    Vec::from_iter(items).join(",")
+}
+
+fn ranges(mut all: Vec<&str>) -> String {
+    all.sort_by_key(|digits| (digits.len(), *digits));
+    let follows = |a: &&str, b: &&str| {
+        number(a).is_some_and(|number| format!("{:0width$}", number + 1, width = a.len()) == *b)
+    };
+    let range = |run: &[&str]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run.concat(),
+    };
+    all.chunk_by(follows).map(range).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    #[test]
+    fn lists_are_read_and_written_as_slurm_does() {
+        for (list, names) in [
+            ("n[0099-0101,0200]", "n0099 n0100 n0101 n0200"),
+            ("login,n[9-10].rack3", "login n9.rack3 n10.rack3"),
+            ("10.2.0.[17,40-41]", "10.2.0.17 10.2.0.40 10.2.0.41"),
+            ("n[1,02]", "n1 n02"),
+        ] {
+            assert_eq!(expand(list).unwrap().join(" "), names);
+            assert_eq!(fold(names.split(' ')), list);
+        }
+        assert_eq!(expand("r[1-2]n[1-2]").unwrap(), ["r1n1", "r1n2", "r2n1", "r2n2"]);
+        for wrong in ["n[1", "n[]", "n[3-1]", "n[a-b]", "n[0-999999999]", "[1-999][1-999]"] {
+            assert!(expand(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(15), ..Default::default() })]
+        #[test]
+        fn a_folded_list_stands_for_the_same_names(
+            names in prop::collection::btree_set("[ab][019]{0,3}(r[12])?", 0..60),
+        ) {
+            let mut again = expand(&fold(names.iter().map(String::as_str))).unwrap();
+            again.sort();
+            prop_assert_eq!(again, Vec::from_iter(names));
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! Devices: machines that the cluster looks after and that need not run the daemon.
+//!
+//! The [`registry`] holds each device's [`entry`]; [`select`] and [`hostlist`] choose among the
+//! devices, and [`import`] reads other tools' files. Jobs send an [`order`] to the probe, the
+//! process that talks to devices. The probe answers with a [`cell`] for each [`check`]; [`state`]
+//! and [`table`] draw the conclusions.
+//!
+//! This crate does no I/O. It is on the request path: it returns errors and never panics.
+
+pub mod address;
+pub mod cell;
+pub mod check;
+pub mod condition;
+pub mod entry;
+pub mod hostlist;
+pub mod import;
+pub mod order;
+pub mod program;
+pub mod registry;
+pub mod select;
+pub mod state;
+pub mod table;

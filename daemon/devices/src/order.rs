@@ -1,0 +1,206 @@
+//! What jobs ask of the probe, and what the probe answers.
+//!
+//! These types travel as JSON between members of two versions, and to a program on disk that may be
+//! newer than the daemon. Fields are therefore only added, each with a default.
+
+use crate::cell::{Cell, Miss};
+use crate::check::Check;
+use crate::entry::{Identity, Pins, Target};
+use crate::program::Program;
+use crate::state::DeviceState;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+/// A credential on its way to the probe.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Login {
+    /// The user's name.
+    pub user: String,
+    /// Sealed until the member that looks or acts hands the order to its probe.
+    pub secret: String,
+    /// Whether the secret may be used for IPMI.
+    pub ipmi: bool,
+    /// The revision that set the credential: a new one is tried although the old one was denied.
+    pub revision: u64,
+}
+
+impl Login {
+    /// A foreign text without the opened secret, also where the text quotes it as JSON.
+    pub fn mask(&self, text: &str) -> String {
+        let quoted = Value::from(self.secret.as_str()).to_string();
+        text.replace(&quoted[1..quoted.len() - 1], "[secret]").replace(&self.secret, "[secret]")
+    }
+}
+
+impl std::fmt::Debug for Login {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// Credentials by name.
+pub type Logins = BTreeMap<String, Login>;
+
+/// A look at devices that changes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Survey {
+    /// What is to be found out.
+    pub question: Question,
+    /// The devices, each with its checks.
+    pub targets: Vec<(Target, Vec<Check>)>,
+    /// The credentials that devices and programs name.
+    pub logins: Logins,
+    /// The programs that checks name.
+    pub programs: BTreeMap<String, Program>,
+    /// Seconds for the whole survey.
+    pub timeout_s: u64,
+    /// Seconds for which an earlier answer is good enough.
+    pub max_age_s: u64,
+}
+
+/// What a survey is to find out.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Question {
+    /// The cells of the checks.
+    #[default]
+    Checks,
+    /// What Slurm says of all its nodes; there are no targets.
+    Slurm,
+    /// Which machine answers at the BMC, its power, and the IP addresses of the device.
+    Machine,
+    /// The keys that have no pin yet, and the machine.
+    Trust,
+    /// Every system behind a Redfish service, by the first of these credentials that is taken.
+    Discover(Vec<String>),
+}
+
+/// How a member lets a site's program run.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Grant {
+    /// The file that `exec.allow` names.
+    pub program: PathBuf,
+    /// The user and group to change to.
+    pub account: Option<(u32, u32)>,
+}
+
+/// One line to the probe. The answer is one line with `number` and a [`Surveyed`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Request {
+    /// Tells the answers apart.
+    pub number: u64,
+    /// With opened secrets.
+    pub survey: Survey,
+    /// For each program, what this member's own settings say.
+    pub grants: BTreeMap<String, Result<Grant, String>>,
+}
+
+/// Findings by device, or why there are none.
+pub type Surveyed = Result<BTreeMap<String, Finding>, Miss>;
+
+/// What a survey found of one device.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Finding {
+    /// By check.
+    pub cells: BTreeMap<Check, Cell>,
+    /// Further keys of the row.
+    pub details: Map<String, Value>,
+    /// The state, if the check `state` was asked for.
+    pub state: Option<DeviceState>,
+    /// The keys that were seen.
+    pub pins: Pins,
+    /// The device's system; in a discovery, all systems.
+    pub systems: Vec<System>,
+    /// The credential that a discovered BMC took.
+    pub credential: Option<String>,
+    /// The IP addresses of the device.
+    pub addresses: Vec<IpAddr>,
+    /// Milliseconds that the look took: job functions have no clock.
+    pub took_ms: u64,
+}
+
+impl Finding {
+    /// The finding of a device at which no member could look.
+    pub fn missed(checks: &[Check], miss: &Miss) -> Finding {
+        Finding {
+            cells: checks.iter().map(|check| (check.clone(), Err(miss.clone()))).collect(),
+            state: checks.contains(&Check::State).then_some(DeviceState::Unknown),
+            ..Finding::default()
+        }
+    }
+
+    /// Why cells have no value.
+    pub fn misses(&self) -> impl Iterator<Item = &Miss> {
+        self.cells.values().filter_map(|cell| cell.as_ref().err())
+    }
+
+    /// The value of a check; null if there is none.
+    pub fn value(&self, check: &Check) -> &Value {
+        self.cells.get(check).and_then(|cell| cell.as_ref().ok()).unwrap_or(&Value::Null)
+    }
+}
+
+/// A computer as its BMC describes it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct System {
+    /// Its id in Redfish; the enclosure of a controller without systems has none.
+    pub system: Option<String>,
+    /// Which machine it is.
+    #[serde(flatten)]
+    pub is: Identity,
+    /// `on`, `off`, or the BMC's own word.
+    pub power: Option<String>,
+    /// Redfish's rollup.
+    pub health: Option<String>,
+    /// The reset types that the BMC lists; only in a discovery.
+    pub reset_types: Vec<String>,
+}
+
+/// A state of the power that can be asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Power {
+    /// On.
+    On,
+    /// Off at once.
+    Off,
+}
+
+impl Power {
+    /// The word in cells and parameters.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Power::On => "on",
+            Power::Off => "off",
+        }
+    }
+
+    /// The state of this word.
+    pub fn named(word: &str) -> Option<Power> {
+        [Power::On, Power::Off].into_iter().find(|power| power.word() == word)
+    }
+}
+
+/// One request that changes a device. An intent holds the digest of this JSON, so a later field must
+/// be left out where it has its default.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Act {
+    /// The device.
+    pub target: Target,
+    /// The credential of its BMC.
+    pub logins: Logins,
+    /// The power that is asked for.
+    pub to: Power,
+}
+
+/// The exit status of an act that certainly sent nothing. After any other status a survey decides.
+pub const NOT_SENT: u8 = 3;

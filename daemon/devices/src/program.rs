@@ -1,0 +1,168 @@
+//! A site's own check: its definition, and how its output is read.
+
+use crate::cell::{self, Cell, Fault};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Number, Value};
+use tiebeam_proto::RpcError;
+
+/// Keys that one program may add to a row.
+const DETAILS_MAX: usize = 32;
+
+/// An entry of the section `programs`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Program {
+    /// The program and its arguments, with placeholders.
+    pub argv: Vec<String>,
+    /// Where the program runs.
+    pub on: Place,
+    /// The form of its output.
+    pub reads: Form,
+    /// Seconds that it may take.
+    pub timeout_s: Option<u16>,
+    /// The name of the login that it reads on standard input.
+    pub credential: Option<String>,
+}
+
+/// Where a program runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Place {
+    /// On the member that looks.
+    #[default]
+    Member,
+    /// On the device, over ssh.
+    Device,
+}
+
+/// The form of a program's output.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Form {
+    /// Exit status 0 to 3, one line, and performance data behind a `|`.
+    #[default]
+    Nagios,
+    /// A JSON value; an object's members are details.
+    Json,
+    /// One number.
+    Number,
+    /// One line.
+    Text,
+}
+
+/// A program's cell, and further values by name.
+pub type Reading = (Cell, Map<String, Value>);
+
+impl Program {
+    /// Checks what the types leave open.
+    ///
+    /// # Errors
+    /// Names the field.
+    pub fn check(&self) -> Result<(), RpcError> {
+        let first = self.argv.first().map_or("", String::as_str);
+        let (field, why) = if first.is_empty() || first.contains('{') {
+            ("argv", "begin with the program, without a placeholder")
+        } else if self.on == Place::Member && !first.starts_with('/') {
+            ("argv", "give the program's absolute path, as exec.allow has it")
+        } else if self.timeout_s.is_some_and(|seconds| !(1..=50).contains(&seconds)) {
+            ("timeout_s", "give 1 to 50 seconds")
+        } else if self.on == Place::Device && self.credential.is_some() {
+            ("credential", "only a program with `on: member` gets a credential")
+        } else {
+            return Ok(());
+        };
+        Err(RpcError::invalid(field, why))
+    }
+}
+
+impl Form {
+    /// Reads how a program ended; `status` is `None` after a signal.
+    pub fn read(self, status: Option<i32>, output: &str, errors: &str) -> Reading {
+        let first = output.lines().next().unwrap_or_default();
+        let said = first.split('|').next().filter(|text| !text.is_empty()).unwrap_or(errors);
+        let unreadable = |form: &str| Fault::Failed.because(format!("no {form}: {first}"));
+        let cell = match (self, status) {
+            (Form::Nagios, Some(0)) => cell::ok(),
+            (Form::Nagios, Some(1)) => Err(Fault::Bad.because(format!("warning: {said}"))),
+            (Form::Nagios, Some(2)) => Err(Fault::Bad.because(format!("critical: {said}"))),
+            (Form::Text, Some(0)) => Ok(cell::line(first).into()),
+            (Form::Number, Some(0)) => number(first).ok_or_else(|| unreadable("number")),
+            (Form::Json, Some(0)) => match serde_json::from_str(output) {
+                Ok(Value::Object(members)) => {
+                    let flat = members.iter().map(|(key, value)| (cell::line(key), scalar(value)));
+                    return (cell::ok(), flat.take(DETAILS_MAX).collect());
+                }
+                Ok(value) => Ok(scalar(&value)),
+                Err(_) => Err(unreadable("JSON")),
+            },
+            (_, Some(status)) => {
+                Err(Fault::Failed.because(format!("exit status {status}: {said}")))
+            }
+            (_, None) => Err(Fault::Failed.because("a signal ended the program")),
+        };
+        (cell, if self == Form::Nagios { performance_data(output) } else { Map::new() })
+    }
+}
+
+/// A number that every protocol can carry: XML-RPC has no integer beyond 64 bits with a sign.
+pub fn number(text: &str) -> Option<Value> {
+    let whole = text.trim().parse::<i64>().ok().map(Number::from);
+    whole.or_else(|| Number::from_f64(text.trim().parse().ok()?)).map(Value::Number)
+}
+
+fn scalar(value: &Value) -> Value {
+    match value {
+        Value::Null | Value::Bool(_) => value.clone(),
+        Value::Number(given) => number(&given.to_string()).into(),
+        Value::String(text) => cell::line(text).into(),
+        nested => cell::line(&nested.to_string()).into(),
+    }
+}
+
+/// `'label'=value[unit];warn;crit;min;max`: behind the first line's `|`, and behind the next `|`.
+fn performance_data(output: &str) -> Map<String, Value> {
+    let (first, more) = output.split_once('\n').unwrap_or((output, ""));
+    let items = [first, more].into_iter().filter_map(|text| text.split_once('|'));
+    let items = items.flat_map(|(_, data)| {
+        let mut quoted = false;
+        data.split(move |c: char| {
+            quoted ^= c == '\'';
+            c.is_whitespace() && !quoted
+        })
+    });
+    let read = |item: &str| {
+        let (label, value) = item.rsplit_once('=')?;
+        let value = value.split(';').next()?.trim_end_matches(|c: char| !c.is_ascii_digit());
+        Some((cell::line(label.trim_matches('\'')), number(value)?))
+    };
+    items.filter_map(read).take(DETAILS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_plug_in_is_read_by_status_line_and_performance_data() {
+        let output = "DISK low | '/my disk'=2643MB;5;6 x=U\nmore text\n| time=0.25s\nn=-3%";
+        let (cell, details) = Form::Nagios.read(Some(1), output, "");
+        assert_eq!(cell, Err(Fault::Bad.because("warning: DISK low")));
+        assert_eq!(json!(details), json!({"/my disk": 2643, "time": 0.25, "n": -3}));
+    }
+
+    #[test]
+    fn output_that_is_not_what_it_should_be_is_never_ok() {
+        for (form, status, output) in [
+            (Form::Nagios, Some(3), "UNKNOWN"),
+            (Form::Nagios, None, "OK"),
+            (Form::Number, Some(0), "NaN"),
+            (Form::Number, Some(1), "4"),
+            (Form::Json, Some(0), "{"),
+        ] {
+            assert_eq!(form.read(status, output, "").0.unwrap_err().fault, Fault::Failed);
+        }
+        assert_eq!(Form::Number.read(Some(0), " 4\n", "").0, Ok(json!(4)));
+        assert_eq!(Form::Json.read(Some(0), r#"{"a": [1]}"#, "").1["a"], "[1]");
+    }
+}

@@ -1,0 +1,168 @@
+//! Which devices a call is about: names, ranges, groups, labels, makers, and `!` for "not these".
+
+use crate::hostlist;
+use crate::registry::Section;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_proto::RpcError;
+
+/// The selector of the devices that the scheduler has a reason for.
+pub const SINFO: &str = "group:sinfo";
+/// Selectors in one call: each may look at every device.
+const SELECTORS_MAX: usize = 256;
+
+/// Chooses among the entries of devices.
+pub struct Selector<'a> {
+    devices: &'a Section,
+    /// A device's own name by each of its names, in lower case.
+    names: BTreeMap<String, &'a str>,
+    /// The parameter that errors name.
+    pub field: &'a str,
+    /// The devices of [`SINFO`], where the scheduler was asked.
+    pub sinfo: Option<Vec<&'a str>>,
+    /// Whether an unknown name stands for a new device.
+    pub takes_new: bool,
+}
+
+/// The texts in a list of an entry.
+pub fn texts(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+/// The single selectors of a parameter.
+pub fn items(lists: &[String]) -> impl Iterator<Item = &str> {
+    lists.iter().flat_map(|list| hostlist::items(list))
+}
+
+/// Whether a text fits a pattern in which `*` is any text.
+fn fits(pattern: &str, text: &str) -> bool {
+    let Some((head, tail)) = pattern.split_once('*') else { return pattern == text };
+    let (middle, end) = tail.rsplit_once('*').unwrap_or(("", tail));
+    let between = text.strip_prefix(head).and_then(|rest| rest.strip_suffix(end));
+    let walk =
+        |rest| middle.split('*').try_fold(rest, |rest: &str, part| Some(rest.split_once(part)?.1));
+    between.and_then(walk).is_some()
+}
+
+impl<'a> Selector<'a> {
+    /// A selector for the parameter `devices`.
+    pub fn new(devices: &'a Section) -> Selector<'a> {
+        let names = devices.iter().flat_map(|(name, entry)| {
+            let all = texts(&entry["also"]).chain([name.as_str()]);
+            all.map(move |alias| (alias.to_ascii_lowercase(), name.as_str()))
+        });
+        let names = names.collect();
+        Selector { devices, names, field: "devices", sinfo: None, takes_new: false }
+    }
+
+    /// The own name of the device that is called so, case aside.
+    pub fn own_name(&self, name: &str) -> Option<&'a str> {
+        self.names.get(&name.to_ascii_lowercase()).copied()
+    }
+
+    /// The own names of the chosen devices.
+    ///
+    /// # Errors
+    /// A selector is malformed or names nothing.
+    pub fn choose(&self, lists: &[String]) -> Result<BTreeSet<String>, RpcError> {
+        if items(lists).all(|item| item.starts_with('!')) {
+            return Err(RpcError::invalid(self.field, "name some devices, or begin with `all`"));
+        }
+        if items(lists).filter(|item| self.own_name(item).is_none()).count() > SELECTORS_MAX {
+            let why = format!("give {SELECTORS_MAX} ranges, groups, labels or new names at most");
+            return Err(RpcError::invalid(self.field, why));
+        }
+        let (mut chosen, mut excluded) = (BTreeSet::new(), BTreeSet::new());
+        for item in items(lists) {
+            match item.strip_prefix('!') {
+                Some(item) => excluded.extend(self.matching(item)?),
+                None => chosen.extend(self.matching(item)?),
+            }
+            if chosen.len().max(excluded.len()) > hostlist::NAMES_MAX {
+                return Err(RpcError::invalid(self.field, "these are too many names"));
+            }
+        }
+        Ok(&chosen - &excluded)
+    }
+
+    fn matching(&self, item: &str) -> Result<Vec<String>, RpcError> {
+        if item == "all" {
+            return Ok(self.devices.keys().cloned().collect());
+        }
+        if item == SINFO {
+            let only = || RpcError::invalid(self.field, "only device_status knows group:sinfo");
+            return Ok(self.sinfo.as_ref().ok_or_else(only)?.iter().map(|n| (*n).into()).collect());
+        }
+        if let Some(group) = item.strip_prefix("group:") {
+            return self.having("group", group, |entry| texts(&entry["groups"]).collect());
+        }
+        if let Some((key, pattern)) = item.split_once('=') {
+            let fact =
+                |entry: &'a Value| entry["is"][key].as_str().or(entry["labels"][key].as_str());
+            let kind = format!("device with the {key:.63}");
+            return self.having(&kind, pattern, |entry| fact(entry).into_iter().collect());
+        }
+        let names = hostlist::expand(item).map_err(|why| RpcError::invalid(self.field, why))?;
+        names.into_iter().map(|name| self.named(name)).collect()
+    }
+
+    fn named(&self, name: String) -> Result<String, RpcError> {
+        let known = self.devices.keys().map(String::as_str);
+        match self.own_name(&name) {
+            // The registry refuses a new name that differs from another one in case alone.
+            Some(own) if self.takes_new && own.eq_ignore_ascii_case(&name) => Ok(name),
+            Some(own) => Ok(own.to_owned()),
+            None if self.takes_new => Ok(name),
+            None => Err(RpcError::no_such(self.field, "device", &name, known)),
+        }
+    }
+
+    /// The devices that have a value which fits the pattern.
+    fn having(
+        &self,
+        kind: &str,
+        pattern: &str,
+        values: impl Fn(&'a Value) -> Vec<&'a str>,
+    ) -> Result<Vec<String>, RpcError> {
+        let has = |entry| values(entry).iter().any(|value| fits(pattern, value));
+        let found = self.devices.iter().filter(|(_, entry)| has(*entry));
+        let found: Vec<String> = found.map(|(name, _)| name.clone()).collect();
+        if found.is_empty() {
+            let known: BTreeSet<&str> = self.devices.values().flat_map(&values).collect();
+            return Err(RpcError::no_such(self.field, kind, pattern, known));
+        }
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn selectors_add_up_and_one_unknown_name_refuses_all() {
+        let devices: Section = serde_json::from_value(json!({
+            "n1": {"groups": ["gpu"], "also": ["worker-1"], "is": {"maker": "GIGABYTE"}},
+            "n2": {"groups": ["gpu"], "labels": {"rack": "r1"}},
+            "n3": {"labels": {"rack": "r12"}},
+        }))
+        .unwrap();
+        let choose = |list: &str| Selector::new(&devices).choose(&[list.to_owned()]);
+        for (list, names) in [
+            ("all,!n2", "n1 n3"),
+            ("!group:gpu, n[1-3]", "n3"),
+            ("worker-1,N2", "n1 n2"),
+            ("rack=r1", "n2"),
+            ("maker=G*GA*E,rack=*2", "n1 n3"),
+        ] {
+            assert_eq!(Vec::from_iter(choose(list).unwrap()).join(" "), names, "{list}");
+        }
+        for list in ["n[1-4]", "all,!n9", "group:cpu", "rack=r2", "rack=r1*1"] {
+            assert!(choose(list).unwrap_err().is_no_such(), "{list}");
+        }
+        for list in ["", "!n1", "group:sinfo", "n[1"] {
+            assert!(!choose(list).unwrap_err().is_no_such(), "{list}");
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! A device's state, from evidence alone: silence is never called off.
+
+use crate::cell::{Cell, Fault};
+use serde::{Deserialize, Serialize};
+
+/// The states, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DeviceState {
+    /// The power is on, and nothing answers.
+    Hung,
+    /// Nothing answers, and nobody knows of the power.
+    Unknown,
+    /// Something answers, but there is no login.
+    Partly,
+    /// The BMC says so.
+    Off,
+    /// The login worked; without ssh, a port accepts.
+    Up,
+}
+
+/// The state of a device that is not up. `signs` are the cells of echo, ports and ssh. `None` if
+/// the survey ended before there was enough evidence.
+pub fn judge(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
+    let fault = |cell: &Cell| cell.as_ref().err().map(|miss| miss.fault);
+    let any = |wanted: Fault| signs.iter().any(|sign| fault(sign) == Some(wanted));
+    let answers = signs.iter().flatten().any(|value| !value.is_null());
+    Some(match power.as_ref().ok().and_then(|word| word.as_str()) {
+        Some("off") => DeviceState::Off,
+        _ if any(Fault::Late) => return None,
+        _ if answers || any(Fault::Refused) || any(Fault::Changed) => DeviceState::Partly,
+        _ if fault(power) == Some(Fault::Late) => return None,
+        Some("on") if any(Fault::Silent) => DeviceState::Hung,
+        _ => DeviceState::Unknown,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DeviceState::{Hung, Off, Partly, Unknown};
+    use super::*;
+
+    #[test]
+    fn a_state_needs_evidence() {
+        let cell = |word: &str| match word {
+            "silent" => Err(Fault::Silent.because("")),
+            "refused" => Err(Fault::Refused.because("")),
+            "failed" => Err(Fault::Failed.because("")),
+            "late" => Err(Fault::Late.because("")),
+            word => Ok(word.into()),
+        };
+        for (echo, ssh, power, state) in [
+            ("silent", "silent", "on", Some(Hung)),
+            ("silent", "silent", "off", Some(Off)),
+            ("silent", "silent", "silent", Some(Unknown)),
+            ("silent", "silent", "PoweringOff", Some(Unknown)),
+            ("failed", "failed", "on", Some(Unknown)),
+            ("ok", "silent", "on", Some(Partly)),
+            ("silent", "refused", "on", Some(Partly)),
+            ("ok", "late", "on", None),
+            ("silent", "silent", "late", None),
+        ] {
+            assert_eq!(
+                judge(&[cell(echo), cell(ssh)], &cell(power)),
+                state,
+                "{echo} {ssh} {power}"
+            );
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! `credential_set`: stores a login for BMCs, ssh or programs.
+
+use super::edit::{self, Edited};
+use super::given;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
+use tiebeam_core::path::path;
+use tiebeam_devices::entry::check_name;
+use tiebeam_devices::order::Login;
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::RpcError;
+
+/// Bytes of a user's name and of a password in IPMI 2.0.
+const IPMI_BYTES_MAX: (usize, usize) = (16, 20);
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "credential_set",
+        group: "devices",
+        summary: "Store a login for BMCs, ssh or programs",
+        description: "The secret is encrypted before it is logged, and no job shows it again. \
+                      Members try a credential that was set anew at once, also on BMCs that \
+                      denied the old one.",
+        params: &[
+            Param::must("name", Type::Line, "the name that devices and profiles use"),
+            Param::must("user", Type::Line, "the user on the BMC or device"),
+            Param::must("secret", Type::Text, "a password, or a private key for ssh")
+                .secret(Secrecy::Password),
+            Param::may("ipmi", Type::Bool, "allow IPMI, where passwords can be guessed; false"),
+        ],
+        examples: &[r#"{"name": "bmc-old", "user": "ops", "secret": "wonderland-9"}"#],
+        state_check: |state, params| edit::check(state, params, set),
+        ..edit::DECLARATION
+    },
+    run: |run| Box::pin(credential_set(run)),
+};
+
+fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+    let [name, user, secret] = ["name", "user", "secret"].map(|key| given::text(params, key));
+    let ipmi = params.get("ipmi") == Some(&Value::Bool(true));
+    check_name("name", name)?;
+    if user.is_empty() || user.contains(':') || (ipmi && user.len() > IPMI_BYTES_MAX.0) {
+        return Err(RpcError::invalid(
+            "user",
+            "give a name without `:`, for IPMI 16 bytes at most",
+        ));
+    }
+    if secret.is_empty() || (ipmi && secret.len() > IPMI_BYTES_MAX.1) {
+        return Err(RpcError::invalid("secret", "give one, for IPMI of 20 bytes at most"));
+    }
+    registry.credentials.insert(name.to_owned(), Login { ipmi, ..Login::default() });
+    Ok(Edited::of([name]))
+}
+
+async fn credential_set(run: Run) -> Result<Value, JobError> {
+    edit::plan(&run, set)?;
+    let at = path(&["credentials", given::text(run.params(), "name")]);
+    run.set(&at, json!({"user": run.text("user"), "ipmi": run.flag("ipmi", false)}))?;
+    run.set_secret(&at.child("secret"), &json!(run.text("secret")))?;
+    Ok(Value::Null)
+}

@@ -1,0 +1,58 @@
+//! `device_define`: stores a profile or a program.
+
+use super::edit::{self, Edited};
+use super::given;
+use crate::{Job, JobError, Run};
+use serde_json::Value;
+use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_devices::entry::check_name;
+use tiebeam_devices::registry::{Registry, numbers_as_texts};
+use tiebeam_proto::RpcError;
+
+/// The parameter that says which kind of definition is meant.
+pub(super) const WHAT: Param = Param::must("what", Type::Line, "profile or program");
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_define",
+        group: "devices",
+        summary: "Store a profile for devices, or a program that checks them",
+        description: "Replaces the definition as a whole. A profile has fields of device_set; the \
+                      profile `default` lies under all others. A program is `{argv, on, reads, \
+                      timeout_s, credential}` and becomes a check of device_status.",
+        params: &[
+            WHAT,
+            Param::must("name", Type::Line, "letters, digits, `-` and `_`"),
+            Param::must("as", Type::Dict, "the fields"),
+        ],
+        examples: &[
+            r#"{"what": "profile", "name": "r750", "as": {"ssh": {"user": "root"}}}"#,
+            r#"{"what": "program", "name": "ib", "as": {"argv": ["check_ib"], "on": "device"}}"#,
+        ],
+        state_check: |state, params| edit::check(state, params, define),
+        ..edit::DECLARATION
+    },
+    run: |run| Box::pin(device_define(run)),
+};
+
+/// The section that `what` names.
+pub(super) fn section(params: &Params) -> Result<&'static str, RpcError> {
+    match given::text(params, "what") {
+        "profile" => Ok("profiles"),
+        "program" => Ok("programs"),
+        _ => Err(RpcError::invalid("what", "give profile or program")),
+    }
+}
+
+async fn device_define(run: Run) -> Result<Value, JobError> {
+    edit::run(run.clone(), section(run.params())?, define).await
+}
+
+fn define(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+    let name = given::text(params, "name");
+    check_name("name", name)?;
+    let mut fields = params.get("as").cloned().unwrap_or_default();
+    numbers_as_texts(&mut fields);
+    edit::entries(registry, section(params)?).insert(name.to_owned(), fields);
+    Ok(Edited::of([name]))
+}

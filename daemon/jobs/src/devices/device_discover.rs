@@ -1,0 +1,135 @@
+//! `device_discover`: finds Redfish BMCs among addresses.
+
+use super::tally::Tally;
+use super::{given, survey};
+use crate::error::within;
+use crate::{Job, JobError, Run};
+use futures_util::{StreamExt, stream};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::{State, level};
+use tiebeam_devices::address::{self, Address};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::{Bmc, Device, Protocol, Target};
+use tiebeam_devices::order::{Finding, Question, Survey, System};
+use tiebeam_devices::registry::{Registry, find};
+use tiebeam_proto::RpcError;
+
+/// BMCs lock an address after a few wrong passwords.
+const CREDENTIALS_MAX: usize = 3;
+/// Seconds for one address: an enclosure is twenty slow requests.
+const ONE_S: u64 = 120;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_discover",
+        group: "devices",
+        summary: "Find Redfish BMCs among addresses",
+        description: "Sends passwords only where Redfish answers over TLS, and none to a \
+                      registered BMC whose key has changed. Registers nothing. Returns host lists \
+                      `{found, refused, changed, silent, failed, why, summary}`, and `systems` \
+                      with a row for each computer.",
+        params: &[
+            Param::must(
+                "addresses",
+                Type::Lines,
+                "10.2.0.0/24, 10.2.0.[1-40], names; 4096 at most",
+            ),
+            Param::must("credentials", Type::Lines, "up to three, in the order to try"),
+            Param::may("port", Type::Int, "for addresses that name none; 443"),
+            Param::may("at_once", Type::Int, "addresses at a time; 20"),
+            Param::may("via", Type::Nodes, "the members that reach the network; the master"),
+        ],
+        examples: &[r#"{"addresses": "127.0.0.[1-2]", "credentials": ["bmc-a"]}"#],
+        precheck: |params| {
+            within(params, "port", 1..=65_535)?;
+            within(params, "at_once", 1..=128)
+        },
+        state_check: check,
+        since_level: level::DEVICES,
+        ..Declaration::ACT
+    },
+    run: |run| Box::pin(device_discover(run)),
+};
+
+fn addresses(params: &Params) -> Result<Vec<Address>, RpcError> {
+    let all = address::sweep(&given::texts(params, "addresses"));
+    let all = all.map_err(|why| RpcError::invalid("addresses", why))?;
+    let port = params.get("port").and_then(|port| u16::try_from(port.as_u64()?).ok());
+    Ok(all.into_iter().map(|address| address.or_port(port)).collect())
+}
+
+fn check(state: &State, params: &Params) -> Result<(), RpcError> {
+    addresses(params)?;
+    let names = given::texts(params, "credentials");
+    if !(1..=CREDENTIALS_MAX).contains(&names.len()) {
+        return Err(RpcError::invalid("credentials", "name one to three: BMCs lock accounts"));
+    }
+    let stored = Registry::of(&state.config).credentials;
+    names.iter().try_for_each(|name| find(&stored, ("credentials", "credential"), name).map(drop))
+}
+
+async fn device_discover(run: Run) -> Result<Value, JobError> {
+    let registry = Registry::of(&run.state().config);
+    let devices = given::devices(&registry, &Params::new())?;
+    let (addresses, credentials) = (addresses(run.params())?, run.texts("credentials"));
+    let (count, logins) = (addresses.len(), registry.logins(&credentials));
+    let question = Question::Discover(credentials);
+    let base = Survey { question, logins, timeout_s: ONE_S, ..Survey::default() };
+    let at_once = run.int("at_once").and_then(|number| number.try_into().ok()).unwrap_or(20);
+    let looks = addresses.into_iter().map(|address| look(&run, &base, target(address, &devices)));
+    let mut looks = stream::iter(looks).buffer_unordered(at_once);
+    let mut findings = BTreeMap::new();
+    while let Some(found) = looks.next().await {
+        findings.extend(found?);
+        let percent = u8::try_from(100 * findings.len() / count).unwrap_or(100);
+        run.world().progress(percent, &format!("{} of {count} addresses", findings.len()));
+    }
+    let (mut tally, mut rows) = (Tally::default(), Vec::new());
+    for (address, finding) in &findings {
+        if !tally.note_misses(address, finding.misses()) {
+            tally.note("found", address);
+            rows.extend(finding.systems.iter().map(|one| row(address, finding, one, &devices)));
+        }
+    }
+    let mut output = tally.output();
+    output["systems"] = rows.into();
+    Ok(output)
+}
+
+async fn look(
+    run: &Run,
+    base: &Survey,
+    target: Target,
+) -> Result<BTreeMap<String, Finding>, JobError> {
+    let survey = Survey { targets: vec![(target, vec![Check::Bmc])], ..base.clone() };
+    survey::ask(run, &run.texts("via"), survey).await.map_err(|miss| JobError::Failed(miss.why))
+}
+
+/// What is asked at an address. The pin of a device that is registered under that address holds.
+fn target(address: Address, devices: &[Device]) -> Target {
+    let mut target = Target { name: address.to_string(), ..Target::default() };
+    let address = address.or_port(Some(Protocol::Redfish.port()));
+    let is_there = |known: &&Target| known.bmc.as_ref().is_some_and(|bmc| bmc.address == address);
+    let mut known = devices.iter().map(|device| &device.target).filter(is_there);
+    target.pins.bmc = known.find_map(|known| known.pins.bmc.clone());
+    Target { bmc: Some(Bmc { address, ..Bmc::default() }), ..target }
+}
+
+fn row(address: &str, finding: &Finding, system: &System, devices: &[Device]) -> Value {
+    let here = Address::parse(address).ok().map(|a| a.or_port(Some(Protocol::Redfish.port())));
+    let is_it = |known: &&Target| {
+        let Some(bmc) = &known.bmc else { return false };
+        // Many BMCs of one maker share a key, so the key alone names no device.
+        let is_trusted = known.pins.bmc == finding.pins.bmc && known.is == system.is;
+        (is_trusted || here.as_ref() == Some(&bmc.address))
+            && (bmc.system.is_none() || bmc.system == system.system)
+    };
+    let mut row = json!(system);
+    row["address"] = json!(address);
+    row["pin"] = json!(finding.pins.bmc);
+    row["credential"] = json!(finding.credential);
+    row["device"] = json!(devices.iter().map(|one| &one.target).find(is_it).map(|one| &one.name));
+    row
+}

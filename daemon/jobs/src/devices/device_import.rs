@@ -1,0 +1,74 @@
+//! `device_import`: registers the machines of a genders, pdsh, hosts or YAML file.
+
+use super::edit::{self, Edited};
+use super::given;
+use crate::Job;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_devices::hostlist::fold;
+use tiebeam_devices::import::{self, fill_in};
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::select::{Selector, texts};
+use tiebeam_proto::RpcError;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_import",
+        group: "devices",
+        summary: "Register the machines of a genders, pdsh, hosts or YAML file",
+        description: "Adds what is new and removes nothing, so a second import changes nothing. \
+                      Where the file differs from a stored value, the stored value stays and a \
+                      warning says so. Returns host lists: `{added, changed, kept, summary}`.",
+        params: &[
+            Param::must("format", Type::Line, "genders, pdsh, hosts or yaml"),
+            Param::must("text", Type::Text, "the file's content: '{< FILE}' on the command line"),
+            Param::may("only", Type::Lines, "which of the file's devices, as in `devices`; all"),
+            Param::may("profile", Type::Line, "the profile of devices that have none"),
+            Param::may("groups", Type::Lines, "groups to add to each device"),
+        ],
+        examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],
+        state_check: |state, params| edit::check(state, params, add),
+        ..edit::DECLARATION
+    },
+    run: |run| Box::pin(edit::run(run, "devices", add)),
+};
+
+fn add(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+    let mut listed = import::read(given::text(params, "format"), given::text(params, "text"))?;
+    if params.contains_key("only") {
+        let mut selector = Selector::new(&listed);
+        selector.field = "only";
+        let wanted = selector.choose(&given::texts(params, "only"))?;
+        listed.retain(|name, _| wanted.contains(name));
+    }
+    let shared = json!({"profile": params.get("profile"), "groups": params.get("groups")});
+    edit::check_room(listed.len(), &shared)?;
+    let stored = registry.devices.clone();
+    let known = Selector::new(&stored);
+    let (mut names, mut kept) = (BTreeSet::new(), BTreeMap::<String, Vec<String>>::new());
+    for (name, mut fields) in listed {
+        fill_in(&mut fields, &shared);
+        // A hosts file has the long name first, and genders knows the short one.
+        let aliases: Vec<&str> =
+            [name.as_str()].into_iter().chain(texts(&fields["also"])).collect();
+        let own =
+            aliases.iter().find_map(|alias| known.own_name(alias)).unwrap_or(&name).to_owned();
+        let also: Vec<_> =
+            aliases.iter().filter(|alias| !alias.eq_ignore_ascii_case(&own)).collect();
+        if own != name {
+            fields["also"] = json!((!also.is_empty()).then_some(also));
+        }
+        for field in fill_in(registry.devices.entry(own.clone()).or_default(), &fields) {
+            kept.entry(field).or_default().push(own.clone());
+        }
+        names.insert(own);
+    }
+    let warning = |(field, names): (String, Vec<String>)| {
+        let names = fold(names.iter().map(String::as_str));
+        format!(
+            "{names}: the stored {field} differs from the file and stays; device_set changes it"
+        )
+    };
+    Ok(Edited { warnings: kept.into_iter().map(warning).collect(), ..Edited::of(names) })
+}

@@ -1,0 +1,65 @@
+//! `device_list`: what the registry says, without a look at any machine.
+
+use super::given::{self, DEVICES_OR_ALL, LOOKERS};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::level;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::hostlist::fold;
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::RpcError;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_list",
+        group: "devices",
+        summary: "List the registered devices, or their groups",
+        description: "Asks no machine. Returns `{columns, rows}` with flat rows.",
+        params: &[DEVICES_OR_ALL, Param::may("by", Type::Line, "device or group; device")],
+        groups: LOOKERS,
+        examples: &["{}", r#"{"by": "group"}"#],
+        precheck: |params| match given::text(params, "by") {
+            "" | "device" | "group" => Ok(()),
+            _ => Err(RpcError::invalid("by", "give device or group")),
+        },
+        state_check: given::check_devices,
+        since_level: level::DEVICES,
+        ..Declaration::READ
+    },
+    run: |run| Box::pin(device_list(run)),
+};
+
+async fn device_list(run: Run) -> Result<Value, JobError> {
+    let devices = given::devices(&Registry::of(&run.state().config), run.params())?;
+    if run.text("by") == Some("group") {
+        return Ok(groups(&devices));
+    }
+    let columns = ["device", "address", "bmc", "profile", "groups", "maker", "model", "serial"];
+    Ok(json!({"columns": columns, "rows": Value::from_iter(devices.iter().map(row))}))
+}
+
+fn row(Device { entry, target }: &Device) -> Value {
+    json!({
+        "device": target.name,
+        "address": target.address.to_string(),
+        "bmc": target.bmc.as_ref().map(|bmc| bmc.address.to_string()),
+        "profile": entry.profile,
+        "groups": entry.groups.join(","),
+        "maker": entry.is.maker,
+        "model": entry.is.model,
+        "serial": entry.is.serial,
+    })
+}
+
+fn groups(devices: &[Device]) -> Value {
+    let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for Device { entry, target } in devices {
+        entry.groups.iter().for_each(|group| groups.entry(group).or_default().push(&target.name));
+    }
+    let rows = groups.into_iter().map(
+        |(group, names)| json!({"group": group, "count": names.len(), "devices": fold(names)}),
+    );
+    json!({"columns": ["group", "count", "devices"], "rows": Value::from_iter(rows)})
+}

@@ -1,0 +1,116 @@
+//! `device_status`: looks at devices and returns one table.
+
+use super::given::{self, DEVICES_OR_ALL, LOOKERS};
+use super::survey;
+use crate::error::within;
+use crate::{Job, JobError, Run};
+use futures_util::future::join;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::{State, level};
+use tiebeam_devices::cell::Miss;
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::order::{Finding, Survey};
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::select::{self, SINFO, Selector};
+use tiebeam_devices::table::Query;
+use tiebeam_proto::RpcError;
+
+/// Seconds for a look without logins and programs.
+const QUICK_S: i64 = 20;
+/// Seconds for any look: clients wait a minute for an answer.
+const SLOW_S: i64 = 55;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_status",
+        group: "devices",
+        summary: "Look at devices: one table, the worst first",
+        description: "Changes nothing. Returns `{columns, rows, counts, fine}`; the last `fine` \
+                      rows have nothing wrong. A state is up, partly, off, hung or unknown. A cell \
+                      is a value, ok, bad, silent, refused, skipped or failed, and the row's `why` \
+                      explains it. Call with `volatile` from dashboards, as `tiebeam devices` does.",
+        params: &[
+            DEVICES_OR_ALL,
+            Param::may(
+                "checks",
+                Type::Lines,
+                "state, echo, port:N, bmc, power, health, ssh, boot, uptime, load, users, jobs, \
+                 df:PATH, mount:PATH, slurm, reason, since, a program; all",
+            ),
+            Param::may("where", Type::Dict, "conditions on rows: {state: hung, load: \">8\"}"),
+            Param::may("max_age_s", Type::Int, "seconds for which an earlier look counts; 5"),
+            Param::may("timeout_s", Type::Int, "seconds for all; 20, with ssh or programs 55"),
+        ],
+        groups: LOOKERS,
+        examples: &["{}", r#"{"devices": "all", "checks": ["load"], "where": {"load": ">8"}}"#],
+        precheck: |params| {
+            within(params, "max_age_s", 0..=3600)?;
+            within(params, "timeout_s", 1..=SLOW_S)
+        },
+        state_check: check,
+        since_level: level::DEVICES,
+        ..Declaration::READ
+    },
+    run: |run| Box::pin(device_status(run)),
+};
+
+fn query(registry: &Registry, params: &Params) -> Result<Query, RpcError> {
+    let filter = params.get("where").unwrap_or(&Value::Null);
+    Query::read(registry, &given::texts(params, "checks"), filter)
+}
+
+fn choose(registry: &Registry, params: &Params, sinfo: Vec<&str>) -> Result<Vec<String>, RpcError> {
+    let mut selector = Selector::new(&registry.devices);
+    selector.sinfo = Some(sinfo);
+    selector.choose(&given::selectors(params)).map(Vec::from_iter)
+}
+
+fn check(state: &State, params: &Params) -> Result<(), RpcError> {
+    let registry = Registry::of(&state.config);
+    query(&registry, params)?;
+    choose(&registry, params, Vec::new()).map(drop)
+}
+
+/// The devices that Slurm has a reason for. An empty table must not stand for a dead controller.
+fn with_reason(said: &BTreeMap<String, Result<Finding, Miss>>) -> Result<Vec<&str>, JobError> {
+    let mut names = Vec::new();
+    for (name, finding) in said {
+        let finding = finding.as_ref().map_err(|miss| JobError::failed(&miss.why))?;
+        names.extend(finding.value(&Check::Reason).is_string().then_some(name.as_str()));
+    }
+    Ok(names)
+}
+
+async fn device_status(run: Run) -> Result<Value, JobError> {
+    let (registry, params) = (Registry::of(&run.state().config), run.params());
+    let query = query(&registry, params)?;
+    let limits = |usual_s: i64| Survey {
+        timeout_s: run.int("timeout_s").unwrap_or(usual_s).unsigned_abs(),
+        max_age_s: run.int("max_age_s").unwrap_or(5).unsigned_abs(),
+        ..Survey::default()
+    };
+    let mut said = BTreeMap::new();
+    if select::items(&given::selectors(params)).any(|item| item.ends_with(SINFO)) {
+        let all = given::devices(&registry, &Params::new())?;
+        said = survey::slurm(&run, &all, &limits(QUICK_S)).await;
+    }
+    let names = choose(&registry, params, with_reason(&said)?)?;
+    let devices: Vec<Device> =
+        names.iter().map(|n| registry.device(n)).collect::<Result<_, _>>()?;
+    let columns = query.checks(&devices);
+    let is_slow = |c: &Check| c.logs_in() || matches!(c, Check::State | Check::Program(_));
+    let base = limits(if columns.iter().any(is_slow) { SLOW_S } else { QUICK_S });
+    let of_slurm: Vec<Check> = columns.into_iter().filter(Check::asks_slurm).collect();
+    let unasked: &[Device] = if of_slurm.is_empty() || !said.is_empty() { &[] } else { &devices };
+    let checks = |device: &Device| query.checks(std::slice::from_ref(device));
+    let looks = survey::devices(&run, &registry, &devices, &base, &checks);
+    let (mut findings, said_now) = join(looks, survey::slurm(&run, unasked, &base)).await;
+    for (name, said) in said.into_iter().chain(said_now) {
+        let said = said.unwrap_or_else(|miss| Finding::missed(&of_slurm, &miss));
+        findings.entry(name).or_default().cells.extend(said.cells);
+    }
+    Ok(query.table(&devices, findings))
+}

@@ -1,0 +1,91 @@
+//! `device_trust`: pins the keys of devices, and notes which machines they are.
+//!
+//! The job holds no lock, so a silent machine keeps no other change of the registry waiting. If an
+//! entry that the job read has changed by the job's end, the job looks again.
+
+use super::given::{self, DEVICES};
+use super::survey;
+use super::tally::Tally;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::level;
+use tiebeam_core::path::path;
+use tiebeam_core::tree::merge_patch;
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::order::{Finding, Question, Survey};
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::Outcome;
+
+/// Seconds for the look: ten thousand key exchanges on a small member.
+const LOOK_S: u64 = 900;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_trust",
+        group: "devices",
+        summary: "Pin the certificates of BMCs and the host keys of ssh",
+        description: "Takes the keys that it sees first, logs in to the BMCs, and notes maker, \
+                      model, serial number and UUID. A key or machine that has changed is only \
+                      reported, and such a key gets no password. Returns host lists: `{pinned, \
+                      kept, changed, silent, refused, failed, why, summary}`. Fails if no device \
+                      could be trusted.",
+        params: &[DEVICES, Param::may("replace", Type::Bool, "take what has changed, too; false")],
+        examples: &[r#"{"devices": "all"}"#],
+        state_check: given::check_devices,
+        since_level: level::DEVICES,
+        ..Declaration::ACT
+    },
+    run: |run| Box::pin(device_trust(run)),
+};
+
+async fn device_trust(run: Run) -> Result<Value, JobError> {
+    let registry = Registry::of(&run.state().config);
+    let mut devices = given::devices(&registry, run.params())?;
+    if run.flag("replace", false) {
+        for Device { target, .. } in &mut devices {
+            (target.pins, target.is) = Default::default();
+        }
+    }
+    let base = Survey { question: Question::Trust, timeout_s: LOOK_S, ..Survey::default() };
+    let checks = |_: &Device| vec![Check::Bmc];
+    let findings = survey::devices(&run, &registry, &devices, &base, &checks).await;
+    run.revision_at(&path(&["profiles"]));
+    let (mut tally, mut has_worked) = (Tally::default(), findings.is_empty());
+    for (name, finding) in &findings {
+        let is_new = store(&run, &registry, name, finding)?;
+        has_worked |= is_new;
+        if !tally.note_misses(name, finding.misses()) {
+            tally.note(if is_new { "pinned" } else { "kept" }, name);
+            has_worked = true;
+        }
+    }
+    if !has_worked {
+        let text = format!("no device could be trusted: {}", tally.summary());
+        return Err(JobError::Partly { outcome: Outcome::Failed, text, output: tally.output() });
+    }
+    Ok(tally.output())
+}
+
+/// Writes what was seen of one device; false if nothing is new. The pin of a part that did not
+/// answer stays.
+fn store(run: &Run, registry: &Registry, name: &str, finding: &Finding) -> Result<bool, JobError> {
+    let without_nulls = |value: Value| merge_patch(None, &value);
+    let mut seen = json!({});
+    if finding.pins != Default::default() {
+        seen["pins"] = without_nulls(json!(finding.pins));
+    }
+    if let Some(system) = finding.systems.first() {
+        let is = json!(system.is);
+        seen["is"] = if run.flag("replace", false) { is } else { without_nulls(is) };
+    }
+    let stored = registry.devices.get(name);
+    let entry = merge_patch(stored.cloned(), &seen);
+    if stored.is_none_or(|stored| *stored == entry) {
+        return Ok(false);
+    }
+    let at = path(&["devices", name]);
+    run.revision_at(&at);
+    run.set(&at, entry).and(Ok(true))
+}

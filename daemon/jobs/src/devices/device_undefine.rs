@@ -1,0 +1,35 @@
+//! `device_undefine`: removes a profile or a program.
+
+use super::device_define::{WHAT, section};
+use super::edit::{self, Edited};
+use super::given;
+use crate::{Job, JobError, Run};
+use serde_json::Value;
+use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_devices::registry::{Registry, find};
+use tiebeam_proto::RpcError;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_undefine",
+        group: "devices",
+        summary: "Remove a profile or a program",
+        description: "A definition that a device or a profile needs is not removed.",
+        params: &[WHAT, Param::must("name", Type::Line, "its name")],
+        examples: &[r#"{"what": "profile", "name": "r750"}"#],
+        state_check: |state, params| edit::check(state, params, undefine),
+        ..edit::DECLARATION
+    },
+    run: |run| Box::pin(device_undefine(run)),
+};
+
+async fn device_undefine(run: Run) -> Result<Value, JobError> {
+    edit::run(run.clone(), section(run.params())?, undefine).await
+}
+
+fn undefine(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+    let (name, entries) = (given::text(params, "name"), edit::entries(registry, section(params)?));
+    find(entries, ("name", given::text(params, "what")), name)?;
+    entries.remove(name);
+    edit::check_unused(registry).and(Ok(Edited::of([name])))
+}

@@ -1,0 +1,104 @@
+//! Changing the registry. A job's edit is tried at admission, so a mistake makes no job, and again
+//! in the job, which writes the difference.
+
+use super::tally::Tally;
+use crate::{JobError, Run};
+use serde_json::Value;
+use tiebeam_core::declaration::{Declaration, Params};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+use tiebeam_core::schema::DEVICE_SECTIONS;
+use tiebeam_core::{State, level};
+use tiebeam_devices::registry::{Registry, Section};
+use tiebeam_proto::RpcError;
+
+/// What an edit touched.
+#[derive(Default)]
+pub(super) struct Edited {
+    /// The entries that the call is about.
+    pub names: Vec<String>,
+    /// For the job's warnings.
+    pub warnings: Vec<String>,
+}
+
+impl Edited {
+    /// An edit of these entries.
+    pub fn of(names: impl IntoIterator<Item = impl Into<String>>) -> Edited {
+        Edited { names: names.into_iter().map(Into::into).collect(), warnings: Vec::new() }
+    }
+}
+
+/// Changes a copy of the registry as the parameters say.
+pub(super) type Edit = fn(&mut Registry, &Params) -> Result<Edited, RpcError>;
+
+/// What the declarations of these jobs share. Rules span the sections, and an edit takes
+/// milliseconds, so each job locks all four.
+pub(super) const DECLARATION: Declaration = Declaration {
+    locks: |_, _| DEVICE_SECTIONS.iter().map(Lock::write).collect(),
+    since_level: level::DEVICES,
+    ..Declaration::MODIFY
+};
+
+fn edited(state: &State, params: &Params, edit: Edit) -> Result<(Registry, Edited), RpcError> {
+    let mut registry = Registry::of(&state.config);
+    let edited = edit(&mut registry, params)?;
+    registry.check()?;
+    Ok((registry, edited))
+}
+
+/// Refuses a call whose edit would break a rule.
+pub(super) fn check(state: &State, params: &Params, edit: Edit) -> Result<(), RpcError> {
+    edited(state, params, edit).map(drop)
+}
+
+/// Refuses a removal after which another entry would lack something.
+pub(super) fn check_unused(registry: &Registry) -> Result<(), RpcError> {
+    registry.check().map_err(|error| {
+        let why = format!("it is in use. Without it, {}", error.message);
+        RpcError::invalid("name", why).hint("change or remove that entry first")
+    })
+}
+
+/// Makes the edit in a job, which is planned again if the registry changes meanwhile.
+pub(super) fn plan(run: &Run, edit: Edit) -> Result<(Registry, Edited), JobError> {
+    for section in DEVICE_SECTIONS {
+        run.revision_at(&path(&[section]));
+    }
+    Ok(edited(&run.state(), run.params(), edit)?)
+}
+
+/// Makes an edit of devices, profiles or programs and writes it.
+pub(super) async fn run(run: Run, section: &str, edit: Edit) -> Result<Value, JobError> {
+    let (mut registry, Edited { names, warnings }) = plan(&run, edit)?;
+    warnings.into_iter().for_each(|warning| run.warn(warning));
+    let (before, mut tally) = (run.state(), Tally::default());
+    for name in &names {
+        let at = path(&[section, name]);
+        let result = match (before.config.value(&at), entries(&mut registry, section).remove(name))
+        {
+            (old, new) if old == new => "kept",
+            (old, Some(new)) => run.set(&at, new).and(Ok(old.map_or("added", |_| "changed")))?,
+            (_, None) => run.remove(&at).and(Ok("removed"))?,
+        };
+        tally.note(result, name);
+    }
+    Ok(tally.output())
+}
+
+/// The entries of a section.
+pub(super) fn entries<'a>(registry: &'a mut Registry, section: &str) -> &'a mut Section {
+    match section {
+        "profiles" => &mut registry.profiles,
+        "programs" => &mut registry.programs,
+        _ => &mut registry.devices,
+    }
+}
+
+/// Refuses fields that would not fit into the configuration so many times, before they are copied.
+pub(super) fn check_room(devices: usize, fields: &Value) -> Result<(), RpcError> {
+    if devices * fields.to_string().len() <= tiebeam_proto::limits::CONFIG_LIMITS.1 {
+        return Ok(());
+    }
+    let error = RpcError::invalid("devices", "the configuration has no room for so many entries");
+    Err(error.hint("put the fields that devices share into a profile"))
+}

@@ -1,0 +1,46 @@
+//! Parameters that jobs on devices have in common, read alike at admission and in the job.
+
+use serde_json::Value;
+use tiebeam_core::State;
+use tiebeam_core::declaration::{Param, Params, Type};
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::select::{self, Selector};
+use tiebeam_proto::RpcError;
+
+/// The parameter that chooses devices.
+pub(super) const DEVICES: Param = Param::must(
+    "devices",
+    Type::Lines,
+    "names, ranges such as n[01-20], `all`, `group:g`, `label=value`, `maker=GIGA*`, `!not-these`",
+);
+/// The same where it may be left out and then means all.
+pub(super) const DEVICES_OR_ALL: Param = Param { mandatory: false, ..DEVICES };
+/// The groups that may look at devices.
+pub(super) const LOOKERS: &[&str] = &["root", "exaadm", "monitor"];
+
+/// A text parameter; empty if it was not given.
+pub(super) fn text<'a>(params: &'a Params, name: &str) -> &'a str {
+    params.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// The texts of a list parameter.
+pub(super) fn texts(params: &Params, name: &str) -> Vec<String> {
+    params.get(name).into_iter().flat_map(select::texts).map(str::to_owned).collect()
+}
+
+/// The selectors of `devices`.
+pub(super) fn selectors(params: &Params) -> Vec<String> {
+    if params.contains_key("devices") { texts(params, "devices") } else { vec!["all".to_owned()] }
+}
+
+/// The devices that `devices` chooses.
+pub(super) fn devices(registry: &Registry, params: &Params) -> Result<Vec<Device>, RpcError> {
+    let names = Selector::new(&registry.devices).choose(&selectors(params))?;
+    names.iter().map(|name| registry.device(name)).collect()
+}
+
+/// Refuses a call whose `devices` names something unknown.
+pub(super) fn check_devices(state: &State, params: &Params) -> Result<(), RpcError> {
+    Selector::new(&Registry::of(&state.config).devices).choose(&selectors(params)).map(drop)
+}

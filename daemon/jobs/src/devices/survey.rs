@@ -1,0 +1,125 @@
+//! Sending surveys to the members that reach the devices.
+
+use crate::{Run, select};
+use futures_util::future::join_all;
+use serde_json::json;
+use std::collections::BTreeMap;
+use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::order::{Finding, Question, Survey, Surveyed};
+use tiebeam_devices::registry::Registry;
+
+/// Devices in one request to a member, whose body is limited.
+const TARGETS_MAX: usize = 1000;
+
+/// The members among `via` that answer, the master first. Without `via` that is the master alone.
+pub(super) fn members(run: &Run, via: &[String]) -> Result<Vec<u32>, Miss> {
+    let (master, _) = run.world().master();
+    if via.is_empty() {
+        return Ok(vec![master]);
+    }
+    let named = select::resolve(run, "via", &json!(via));
+    let mut nodes = named.map_err(|error| Fault::Failed.because(error.to_string()))?;
+    nodes.retain(|node| run.world().node_state(*node) == "online");
+    nodes.sort_by_key(|node| *node != master);
+    Ok(nodes)
+}
+
+/// The cell of a device whose members are all away.
+pub(super) fn nobody() -> Miss {
+    Fault::Failed.because("no member of `via` is online")
+}
+
+/// Asks one member after the other, until one is able to look.
+pub(super) async fn ask(run: &Run, via: &[String], survey: Survey) -> Surveyed {
+    let mut first_failure = None;
+    for node in members(run, via)? {
+        match run.world().survey(node, survey.clone()).await {
+            Err(miss) if miss.fault == Fault::Failed => drop(first_failure.get_or_insert(miss)),
+            answer => return answer,
+        }
+    }
+    Err(first_failure.unwrap_or_else(nobody))
+}
+
+fn by_via<'a>(devices: impl Iterator<Item = &'a Device>) -> BTreeMap<Vec<String>, Vec<&'a Device>> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    devices.for_each(|device| groups.entry(device.entry.members()).or_default().push(device));
+    groups
+}
+
+/// A survey of these devices, with the programs and credentials that it needs and no others.
+pub(super) fn order(
+    registry: &Registry,
+    devices: &[&Device],
+    base: &Survey,
+    checks: impl Fn(&Device) -> Vec<Check>,
+) -> Survey {
+    let mut survey = base.clone();
+    survey.targets = devices.iter().map(|device| (device.target.clone(), checks(device))).collect();
+    for check in survey.targets.iter().flat_map(|(_, checks)| checks) {
+        if let Check::Program(name) = check
+            && !survey.programs.contains_key(name)
+        {
+            survey.programs.extend(registry.program(name).map(|program| (name.clone(), program)));
+        }
+    }
+    let of_programs = survey.programs.values().flat_map(|program| &program.credential);
+    let of_devices = devices.iter().flat_map(|device| device.target.credentials());
+    survey.logins = registry.logins(of_devices.chain(of_programs));
+    survey
+}
+
+/// A finding for each device. Where no member could look, every check says why.
+pub(super) async fn devices(
+    run: &Run,
+    registry: &Registry,
+    devices: &[Device],
+    base: &Survey,
+    checks: &(impl Fn(&Device) -> Vec<Check> + Sync),
+) -> BTreeMap<String, Finding> {
+    let groups = by_via(devices.iter());
+    let mut asked = Vec::new();
+    for (via, devices) in &groups {
+        for devices in devices.chunks(TARGETS_MAX) {
+            asked.push(async move {
+                let found = ask(run, via, order(registry, devices, base, checks)).await;
+                found.unwrap_or_else(|miss| {
+                    let missed = |one: &Device| Finding::missed(&checks(one), &miss);
+                    devices.iter().map(|one| (one.target.name.clone(), missed(one))).collect()
+                })
+            });
+        }
+    }
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// What Slurm says of each device that has a scheduler, or why Slurm could not be asked.
+pub(super) async fn slurm(
+    run: &Run,
+    devices: &[Device],
+    base: &Survey,
+) -> BTreeMap<String, Result<Finding, Miss>> {
+    let groups = by_via(devices.iter().filter(|device| device.entry.scheduler.is_some()));
+    // Any member that has Slurm's programs will do.
+    let any = ["all".to_owned()];
+    let survey = Survey { question: Question::Slurm, ..base.clone() };
+    let mut asked = Vec::new();
+    for via in groups.keys() {
+        asked.push(ask(run, if via.is_empty() { &any } else { via }, survey.clone()));
+    }
+    let answers = join_all(asked).await;
+    let unknown =
+        Finding::missed(&[Check::Slurm], &Fault::Failed.because("Slurm has no such node"));
+    let mut said = BTreeMap::new();
+    for (devices, answer) in groups.values().zip(answers) {
+        for Device { entry, target } in devices {
+            let mut names = [&target.name].into_iter().chain(&entry.also);
+            let found = answer.as_ref().map(|nodes| names.find_map(|name| nodes.get(name)));
+            let found = found.map(|found| found.unwrap_or(&unknown).clone()).map_err(Miss::clone);
+            said.insert(target.name.clone(), found);
+        }
+    }
+    said
+}

@@ -1,0 +1,267 @@
+//! HTTP to one BMC: only to the trusted key, with bounded answers, and with a session if needed.
+
+use super::{Conversation, Purpose, tls};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::header::{ACCEPT, CONTENT_TYPE, HOST, LOCATION, WWW_AUTHENTICATE};
+use http::{Method, Request, Response, StatusCode, Uri};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::entry::Bmc;
+
+/// The largest system of the recorded BMCs has a fiftieth of this.
+const BODY_BYTES_MAX: usize = 1 << 20;
+/// BMCs redirect to add or drop a slash.
+const REDIRECTS_MAX: usize = 3;
+/// Real BMCs need this long for a power request.
+const ACTION: Duration = Duration::from_secs(30);
+/// Where Redfish has its sessions.
+const SESSIONS: &str = "/redfish/v1/SessionService/Sessions";
+/// The header with a session's token.
+const TOKEN: &str = "x-auth-token";
+
+/// Connections to one key.
+struct Link {
+    bmc: Bmc,
+    address: SocketAddr,
+    key: String,
+    limit: Duration,
+    open: Option<SendRequest<Full<Bytes>>>,
+    /// The header that logs in.
+    login: Option<(&'static str, String)>,
+    /// Where the session is to be deleted.
+    session: Option<String>,
+}
+
+/// A client of a BMC that is trusted.
+pub struct Client<'a> {
+    /// What the client is for.
+    pub conversation: Conversation<'a>,
+    link: Link,
+}
+
+fn broken(error: impl std::fmt::Display) -> Miss {
+    Fault::Failed.because(format!("HTTP to the BMC failed: {error}"))
+}
+
+fn changed() -> Miss {
+    Fault::Changed.because("the BMC's certificate has changed; see device_trust")
+}
+
+/// The path of a link. A host in the link is dropped: requests go to the trusted BMC or nowhere.
+fn path_of(link: &str) -> Option<String> {
+    Some(link.parse::<Uri>().ok()?.path_and_query()?.to_string())
+}
+
+fn header<'a>(answer: &'a Response<Value>, name: &str) -> Option<&'a str> {
+    answer.headers().get(name)?.to_str().ok()
+}
+
+impl Link {
+    async fn adopt(&mut self, peer: tls::Peer) -> Result<(), Miss> {
+        if peer.key != self.key {
+            return Err(changed());
+        }
+        // Some firmware compares the names of headers letter by letter.
+        let handshake =
+            http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(peer.stream));
+        let (sender, connection) = handshake.await.map_err(broken)?;
+        tokio::spawn(connection);
+        self.open = Some(sender);
+        Ok(())
+    }
+
+    async fn sender(&mut self) -> Result<SendRequest<Full<Bytes>>, Miss> {
+        if let Some(mut sender) = self.open.take()
+            && sender.ready().await.is_ok()
+        {
+            return Ok(sender);
+        }
+        let peer = tls::connect(&self.bmc, self.address, self.limit).await?;
+        self.adopt(peer).await?;
+        self.open.take().ok_or_else(|| broken("no connection"))
+    }
+
+    /// Sends one request, once. A body that is no JSON comes back as null.
+    async fn send(
+        &mut self,
+        method: Method,
+        link: &str,
+        body: &Value,
+    ) -> Result<Response<Value>, Miss> {
+        let limit = if method == Method::POST { self.limit.max(ACTION) } else { self.limit };
+        let path = path_of(link).ok_or_else(|| broken("a link is no path"))?;
+        let host = self.bmc.address.to_string();
+        let mut request =
+            Request::builder().method(method).uri(path).header(ACCEPT, "application/json");
+        request = request.header(HOST, host.strip_suffix(":443").unwrap_or(&host));
+        if let Some((name, value)) = &self.login {
+            request = request.header(*name, value);
+        }
+        let request = match body {
+            Value::Null => request.body(Full::default()),
+            _ => request.header(CONTENT_TYPE, "application/json").body(body.to_string().into()),
+        };
+        let (request, mut sender) = (request.map_err(broken)?, self.sender().await?);
+        let exchange = async {
+            let (head, body) = sender.send_request(request).await.map_err(broken)?.into_parts();
+            let bytes = match Limited::new(body, BODY_BYTES_MAX).collect().await {
+                Ok(body) => body.to_bytes(),
+                Err(error) if error.is::<LengthLimitError>() => {
+                    return Err(Fault::Failed.because("the BMC's answer is larger than 1 MiB"));
+                }
+                Err(error) => return Err(broken(error)),
+            };
+            let body = serde_json::from_str(&String::from_utf8_lossy(&bytes));
+            Ok(Response::from_parts(head, body.unwrap_or_default()))
+        };
+        let silent = |_| Fault::Silent.because(format!("the BMC did not answer within {limit:?}"));
+        let answer = tokio::time::timeout(limit, exchange).await.map_err(silent)??;
+        self.open = Some(sender);
+        Ok(answer)
+    }
+
+    async fn follow(&mut self, path: &str) -> Result<Response<Value>, Miss> {
+        let mut link = path.to_owned();
+        for _ in 0..=REDIRECTS_MAX {
+            let answer = self.send(Method::GET, &link, &Value::Null).await?;
+            match header(&answer, LOCATION.as_str()).filter(|_| answer.status().is_redirection()) {
+                Some(next) => link = next.to_owned(),
+                None => return Ok(answer),
+            }
+        }
+        Err(Fault::Failed.because(format!("the BMC redirects more than {REDIRECTS_MAX} times")))
+    }
+
+    async fn log_out(&mut self) {
+        if let Some(session) = self.session.take() {
+            // The BMC ends the session by itself after a while.
+            let _ = self.send(Method::DELETE, &session, &Value::Null).await;
+        }
+    }
+}
+
+impl Drop for Client<'_> {
+    /// BMCs have few sessions, so one is deleted also when the survey has run out of time.
+    fn drop(&mut self) {
+        let link = &mut self.link;
+        if link.session.is_some() {
+            let (bmc, key) = (link.bmc.clone(), link.key.clone());
+            let (login, session) = (link.login.take(), link.session.take());
+            let mut link = Link { bmc, key, login, session, open: None, ..*link };
+            tokio::spawn(async move { link.log_out().await });
+        }
+    }
+}
+
+impl<'a> Client<'a> {
+    /// Connects, if the BMC's key is one that may get a password.
+    pub async fn connect(conversation: Conversation<'a>) -> Result<Client<'a>, Miss> {
+        let Conversation { bmc, address, target, purpose, .. } = conversation;
+        let limit = conversation.answer_time();
+        let peer = tls::connect(bmc, address, limit).await?;
+        let key = match (&target.pins.bmc, purpose) {
+            _ if peer.is_vouched_for => peer.key.clone(),
+            (Some(pin), _) => pin.clone(),
+            (None, Purpose::Trust | Purpose::Discover) => peer.key.clone(),
+            (None, _) => {
+                let why = "the BMC's certificate is not pinned; run device_trust";
+                return Err(Fault::Refused.because(why));
+            }
+        };
+        let bmc = bmc.clone();
+        let mut link = Link { bmc, address, key, limit, open: None, login: None, session: None };
+        link.adopt(peer).await?;
+        Ok(Client { conversation, link })
+    }
+
+    /// The pin of the BMC's key.
+    pub fn key(&self) -> String {
+        self.link.key.clone()
+    }
+
+    /// Reads a resource without a password; null if the BMC does not give it.
+    pub async fn get_public(&mut self, path: &str) -> Result<Value, Miss> {
+        let answer = self.link.follow(path).await?;
+        Ok(if answer.status().is_success() { answer.into_body() } else { Value::Null })
+    }
+
+    /// Reads a resource; null if there is none.
+    pub async fn get(&mut self, path: &str) -> Result<Value, Miss> {
+        if self.link.login.is_none() {
+            self.log_in().await?;
+        }
+        let mut answer = self.link.follow(path).await?;
+        let challenges = answer.headers().get_all(WWW_AUTHENTICATE);
+        let offers_basic = challenges
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .any(|text| text.to_ascii_lowercase().contains("basic"));
+        let may_need_session = !offers_basic && !self.conversation.memory.needs_session;
+        if answer.status() == StatusCode::UNAUTHORIZED && may_need_session {
+            self.open_session().await?;
+            answer = self.link.follow(path).await?;
+        }
+        match answer.status() {
+            StatusCode::UNAUTHORIZED => Err(self.deny()),
+            StatusCode::FORBIDDEN => {
+                Err(Fault::Refused.because("the BMC's user may not read this"))
+            }
+            StatusCode::NOT_FOUND => Ok(Value::Null),
+            StatusCode::OK if answer.body().is_object() => Ok(answer.into_body()),
+            status => Err(Fault::Failed.because(format!("the BMC answers {status}, no resource"))),
+        }
+    }
+
+    /// Sends an action once, after a [`Client::get`] has logged in.
+    pub async fn post(&mut self, path: &str, body: &Value) -> Result<Response<Value>, Miss> {
+        self.link.send(Method::POST, path, body).await
+    }
+
+    /// Deletes the session, if there is one.
+    pub async fn close(mut self) {
+        self.link.log_out().await;
+    }
+
+    fn deny(&mut self) -> Miss {
+        self.conversation.memory.deny(self.conversation.login, &self.link.key)
+    }
+
+    /// HTTP Basic leaves nothing behind on the BMC, so it is the first choice.
+    async fn log_in(&mut self) -> Result<(), Miss> {
+        let login = self.conversation.login;
+        self.conversation.memory.may_try(login, &self.link.key)?;
+        if self.conversation.memory.needs_session {
+            return self.open_session().await;
+        }
+        let pair = STANDARD.encode(format!("{}:{}", login.user, login.secret));
+        self.link.login = Some(("authorization", format!("Basic {pair}")));
+        Ok(())
+    }
+
+    async fn open_session(&mut self) -> Result<(), Miss> {
+        let login = self.conversation.login;
+        self.link.login = None;
+        let body = json!({"UserName": login.user, "Password": login.secret});
+        let answer = self.post(SESSIONS, &body).await?;
+        let is_full = answer.body().to_string().contains("LimitExceeded");
+        let Some(token) = header(&answer, TOKEN) else {
+            if is_full || matches!(answer.status().as_u16(), 429 | 500..) {
+                return Err(Fault::Failed
+                    .because(format!("the BMC has no session free: {}", answer.status())));
+            }
+            return Err(self.deny());
+        };
+        let place = header(&answer, LOCATION.as_str()).or(answer.body()["@odata.id"].as_str());
+        self.link.session = place.map(str::to_owned);
+        self.link.login = Some((TOKEN, token.to_owned()));
+        self.conversation.memory.needs_session = true;
+        Ok(())
+    }
+}

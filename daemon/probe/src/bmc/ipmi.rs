@@ -1,0 +1,127 @@
+//! IPMI, by the program `ipmitool`.
+//!
+//! `ipmitool` has one message for a wrong password and for a dead BMC, and needs 20 s for the
+//! latter. So the BMC is first asked without a login.
+
+use super::{Conversation, Purpose, Report};
+use crate::child::{self, Ended, OUTPUT_BYTES_MAX};
+use crate::limits::with_socket;
+use crate::net;
+use std::net::SocketAddr;
+use tiebeam_devices::cell::{self, Fault, Miss};
+use tiebeam_devices::entry::{Identity, Pins};
+use tiebeam_devices::order::{Power, System};
+use tokio::net::UdpSocket;
+
+/// "Get Channel Authentication Capabilities" outside a session: RMCP header, session header, and
+/// the message with its two checksums.
+const PRESENCE: [u8; 23] =
+    [6, 0, 0xff, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9, 0x20, 0x18, 0xc8, 0x81, 0, 0x38, 0x8e, 4, 0xb5];
+/// Cipher suites, the stronger first. Without one `ipmitool` may search for 10 s.
+const CIPHERS: [u8; 2] = [17, 3];
+
+/// Whether a BMC answers there.
+pub async fn presence(address: SocketAddr) -> Result<(), Miss> {
+    with_socket(async {
+        let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = UdpSocket::bind(any).await.map_err(|error| net::unreachable(&error))?;
+        let is_rmcp = |packet: &[u8]| packet.starts_with(&PRESENCE[..2]);
+        match net::is_answered(&socket, (address, &PRESENCE), is_rmcp).await? {
+            true => Ok(()),
+            false => Err(Fault::Silent.because("the BMC does not answer IPMI")),
+        }
+    })
+    .await
+}
+
+/// Has one conversation.
+pub async fn talk(mut conversation: Conversation<'_>) -> Result<Report, Miss> {
+    if !conversation.login.ipmi {
+        return Err(Fault::Failed.because("the credential does not say `ipmi: true`"));
+    }
+    presence(conversation.address).await?;
+    let (cipher, power) = read_power(&mut conversation).await?;
+    let mut system = System { power: Some(power.word().to_owned()), ..System::default() };
+    if conversation.purpose != Purpose::Glance {
+        system.is = identity(&conversation, cipher).await?;
+        conversation.check_identity(&system)?;
+    }
+    let mut sent = String::new();
+    if let Purpose::Switch(to) = conversation.purpose {
+        let ended = ipmitool(&conversation, cipher, &["chassis", "power", to.word()]).await?;
+        if ended.errors.contains("Insufficient privilege") {
+            return Err(Fault::Refused.because(ended.complaint()));
+        }
+        sent = cell::line(&format!("power {}: {}{}", to.word(), ended.output, ended.errors));
+    }
+    Ok(Report {
+        pins: Pins { cipher: Some(cipher), ..Pins::default() },
+        systems: vec![system],
+        sent,
+    })
+}
+
+async fn ipmitool(
+    conversation: &Conversation<'_>,
+    cipher: u8,
+    words: &[&str],
+) -> Result<Ended, Miss> {
+    let Conversation { address, login, purpose, .. } = conversation;
+    // The least level that the words need, so an account that may only read works for looks.
+    let level = if matches!(purpose, Purpose::Switch(_)) { "OPERATOR" } else { "USER" };
+    let mut command = child::command("ipmitool");
+    command.args(["-I", "lanplus", "-C", &cipher.to_string(), "-N", "1", "-R", "2", "-L", level]);
+    command.args(["-H", &address.ip().to_string(), "-p", &address.port().to_string()]);
+    // Arguments are for all users to see; the environment is not.
+    command.args(["-U", &login.user, "-E"]).env("IPMI_PASSWORD", &login.secret).args(words);
+    child::run(command, conversation.answer_time(), OUTPUT_BYTES_MAX).await
+}
+
+/// The power, and the cipher suite with which the login worked.
+async fn read_power(conversation: &mut Conversation<'_>) -> Result<(u8, Power), Miss> {
+    conversation.memory.may_try(conversation.login, "")?;
+    let noted = conversation.target.pins.cipher.filter(|_| conversation.purpose != Purpose::Trust);
+    let mut ended = Ended::default();
+    for cipher in noted.map_or(CIPHERS.to_vec(), |cipher| vec![cipher]) {
+        ended = ipmitool(conversation, cipher, &["chassis", "power", "status"]).await?;
+        let word = ended.output.trim().strip_prefix("Chassis Power is ");
+        if let Some(power) = word.and_then(Power::named) {
+            return Ok((cipher, power));
+        }
+        // A BMC refuses a suite when the session is opened, before any password is tried.
+        if !ended.errors.contains("open session response") {
+            break;
+        }
+    }
+    presence(conversation.address).await?;
+    Err(match ended.errors.trim() {
+        _ if ended.is_late => Fault::Silent.because("the BMC did not answer ipmitool in time"),
+        text if text.contains("Unable to establish") && !text.contains("open session response") => {
+            conversation.memory.deny(conversation.login, "")
+        }
+        text => Fault::Failed.because(format!("ipmitool: {text}")),
+    })
+}
+
+/// Which machine it is, as far as the BMC has a system GUID and an inventory.
+async fn identity(conversation: &Conversation<'_>, cipher: u8) -> Result<Identity, Miss> {
+    let guid = ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;
+    let inventory = ipmitool(conversation, cipher, &["fru", "print", "0"]).await?;
+    if guid.is_late || guid.errors.contains("Unable to establish") {
+        return Err(Fault::Silent.because("the BMC did not say which machine it manages"));
+    }
+    let field = |name: &str| {
+        let mut pairs = inventory.output.lines().filter_map(|line| line.split_once(':'));
+        let value = pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| cell::line(value));
+        value.filter(|value| !value.is_empty())
+    };
+    let bytes = guid.output.split_whitespace().filter_map(|hex| u8::from_str_radix(hex, 16).ok());
+    // Most BMCs have the byte order of SMBIOS, which is also how Linux shows the UUID.
+    let uuid = uuid::Uuid::from_slice_le(&bytes.collect::<Vec<_>>()).ok();
+    Ok(Identity {
+        maker: field("Product Manufacturer"),
+        model: field("Product Name"),
+        serial: field("Product Serial"),
+        uuid: uuid.filter(|uuid| !uuid.is_nil()).map(|uuid| uuid.to_string()),
+    })
+}

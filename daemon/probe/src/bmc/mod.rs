@@ -1,0 +1,139 @@
+//! Conversations with BMCs: one at a time with each, and no login that was denied a moment ago.
+
+mod https;
+mod ipmi;
+mod redfish;
+mod tls;
+
+use crate::limits::with_socket;
+use crate::memo::lock;
+use crate::{net, survey};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tiebeam_devices::cell::{self, Cell, Fault, Miss};
+use tiebeam_devices::entry::{Bmc, Pins, Protocol, Target};
+use tiebeam_devices::order::{Login, Logins, Power, System};
+
+/// BMCs lock accounts and addresses after a few wrong passwords.
+pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
+/// Seconds for an answer, unless the profile says more.
+const ANSWER_S: u16 = 10;
+
+/// What is remembered of each BMC. Holding the inner lock is the turn to talk to that BMC.
+static MEMORIES: Mutex<BTreeMap<SocketAddr, Arc<tokio::sync::Mutex<Memory>>>> =
+    Mutex::new(BTreeMap::new());
+
+#[derive(Default)]
+struct Memory {
+    /// When a login was denied, by the credential's revision and the BMC's key.
+    denied: BTreeMap<(u64, String), Instant>,
+    /// Whether the BMC takes sessions only.
+    needs_session: bool,
+    /// When the BMC was last silent. The other systems behind it need not wait for that again.
+    silence: Option<(Instant, Miss)>,
+}
+
+impl Memory {
+    fn may_try(&self, login: &Login, key: &str) -> Result<(), Miss> {
+        match self.denied.get(&(login.revision, key.to_owned())) {
+            Some(when) if when.elapsed() < PAUSE_AFTER_DENIAL => Err(denial()),
+            _ => Ok(()),
+        }
+    }
+
+    fn deny(&mut self, login: &Login, key: &str) -> Miss {
+        self.denied.insert((login.revision, key.to_owned()), Instant::now());
+        denial()
+    }
+}
+
+/// The cell of a BMC that did not take the password.
+pub fn denial() -> Miss {
+    Fault::Refused.because("the BMC denied the login; credential_set ends the pause of 10 minutes")
+}
+
+/// What a conversation is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// Power and health, as cheaply as possible.
+    Glance,
+    /// The same, and certainly which machine it is.
+    Identify,
+    /// The same, and a key without a pin is taken.
+    Trust,
+    /// All systems; a key without a pin is taken.
+    Discover,
+    /// One request to the right machine.
+    Switch(Power),
+}
+
+/// What a conversation brought.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// The way to the system, for `device_trust`.
+    pub pins: Pins,
+    /// The device's system; in a discovery, all.
+    pub systems: Vec<System>,
+    /// The request that was sent, and what became of it. Only a later look tells its effect.
+    pub sent: String,
+}
+
+/// What both protocols need to know.
+struct Conversation<'a> {
+    target: &'a Target,
+    bmc: &'a Bmc,
+    address: SocketAddr,
+    login: &'a Login,
+    memory: &'a mut Memory,
+    purpose: Purpose,
+}
+
+impl Conversation<'_> {
+    fn answer_time(&self) -> Duration {
+        Duration::from_secs(self.bmc.answer_s.unwrap_or(ANSWER_S).into())
+    }
+
+    /// Addresses of BMCs move, and a look at the wrong machine would be a lie.
+    fn check_identity(&self, seen: &System) -> Result<(), Miss> {
+        let other = self.target.is.contradiction(&seen.is);
+        other.map_or(Ok(()), |why| Err(Fault::Changed.because(format!("{why}; see device_trust"))))
+    }
+}
+
+async fn locate(bmc: &Bmc) -> Result<SocketAddr, Miss> {
+    net::resolve(&bmc.address.host, bmc.address.port.unwrap_or(bmc.kind.port())).await
+}
+
+/// Whether the BMC answers at all; no password is sent.
+pub async fn is_there(bmc: &Bmc) -> Cell {
+    let address = locate(bmc).await?;
+    let limit = Duration::from_secs(bmc.answer_s.unwrap_or(ANSWER_S).into());
+    match bmc.kind {
+        Protocol::Ipmi => ipmi::presence(address).await?,
+        Protocol::Redfish => drop(with_socket(tls::connect(bmc, address, limit)).await?),
+    }
+    cell::ok()
+}
+
+/// Talks to a device's BMC. An error means that nothing was sent which could change the device.
+pub async fn talk(target: &Target, logins: &Logins, purpose: Purpose) -> Result<Report, Miss> {
+    let bmc = target.bmc.as_ref().ok_or_else(|| Fault::Failed.because("the device has no BMC"))?;
+    let login = survey::login(logins, bmc.credential.as_ref())?;
+    let address = locate(bmc).await?;
+    let memory = lock(&MEMORIES).entry(address).or_default().clone();
+    let asked = Instant::now();
+    let memory = &mut *memory.lock().await;
+    if let Some((_, miss)) = memory.silence.as_ref().filter(|(when, _)| *when > asked) {
+        return Err(miss.clone());
+    }
+    let conversation = Conversation { target, bmc, address, login, memory, purpose };
+    let report = match bmc.kind {
+        Protocol::Redfish => with_socket(Box::pin(redfish::talk(conversation))).await,
+        Protocol::Ipmi => Box::pin(ipmi::talk(conversation)).await,
+    };
+    let silence = report.as_ref().err().filter(|miss| miss.fault == Fault::Silent);
+    memory.silence = silence.map(|miss| (Instant::now(), miss.clone()));
+    report
+}

@@ -1,0 +1,65 @@
+//! The probe: `tiebeamd device`, the process in which a member talks to devices.
+//!
+//! Answers of foreign firmware and hundreds of child processes stay away from raft this way. For
+//! surveys a member keeps one probe (`serve`), so all callers share its `limits` and its `memo`.
+//! For an `act` the exec shim starts a probe of its own. Secrets arrive on standard input only.
+//!
+//! `survey` divides a request among the devices, and `look` gets the cells of one device from
+//! `echo`, `net`, `ssh`, `bmc` and `program`. `slurm` asks the scheduler.
+//!
+//! This crate is on the request path: whatever a device answers costs one cell, never a panic.
+
+mod act;
+mod bmc;
+mod child;
+mod echo;
+mod limits;
+mod look;
+mod memo;
+mod net;
+mod program;
+mod serve;
+mod slurm;
+mod ssh;
+mod survey;
+
+pub use bmc::PAUSE_AFTER_DENIAL;
+
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use std::process::ExitCode;
+
+/// The first argument that makes `tiebeamd` a probe.
+pub const ARGUMENT: &str = "device";
+/// The second argument of a probe that answers surveys until its input ends.
+pub const SURVEY: &str = "survey";
+/// The second argument of a probe that does one act.
+pub const ACT: &str = "act";
+/// The variables that a probe and the programs that it calls get from the daemon.
+pub const INHERITED: [&str; 4] = ["HOME", "PATH", "SLURM_CONF", "SSH_AUTH_SOCK"];
+
+/// Threads that look names up: a resolver that hangs must not use up the machine.
+const LOOK_UPS_MAX: usize = 128;
+
+/// The whole program. The working directory is the probe's own, for the files that ssh needs.
+pub fn main() -> ExitCode {
+    // Passwords are in memory.
+    let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = match builder.max_blocking_threads(LOOK_UPS_MAX).enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            eprintln!("tiebeamd: the probe cannot start: {error}");
+            return ExitCode::from(tiebeam_devices::order::NOT_SENT);
+        }
+    };
+    let code = match std::env::args().nth(2).as_deref() {
+        Some(SURVEY) => runtime.block_on(serve::serve()),
+        Some(ACT) => runtime.block_on(act::main()),
+        _ => {
+            eprintln!("tiebeamd: the daemon starts this itself; see `tiebeam devices --help`");
+            ExitCode::from(2)
+        }
+    };
+    runtime.shutdown_background();
+    code
+}

@@ -1,0 +1,93 @@
+//! Names, TCP connections and datagrams, with errors told apart as the table needs them.
+
+use crate::limits::with_socket;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tiebeam_devices::cell::{self, Cell, Fault, Miss};
+use tokio::net::{TcpStream, UdpSocket, lookup_host};
+use tokio::time::timeout;
+
+/// Time to accept a connection: enough for one lost SYN.
+const CONNECT: Duration = Duration::from_secs(2);
+/// Time for a name: a resolver asks its second server after 5 s.
+const LOOK_UP: Duration = Duration::from_secs(7);
+/// Time for the answer to each of two datagrams.
+const DATAGRAM: Duration = Duration::from_secs(1);
+
+/// All IP addresses of a host, IPv4 first: BMCs often have an IPv6 name and no such route.
+pub async fn addresses(host: &str) -> Vec<IpAddr> {
+    let found = timeout(LOOK_UP, lookup_host((host, 0))).await.into_iter().flatten().flatten();
+    let mut all: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+    all.sort_by_key(IpAddr::is_ipv6);
+    all
+}
+
+/// The address to talk to. A name that nobody knows says nothing of the device, so it is `failed`.
+pub async fn resolve(host: &str, port: u16) -> Result<SocketAddr, Miss> {
+    let first = addresses(host).await.first().map(|ip| SocketAddr::new(*ip, port));
+    first.ok_or_else(|| Fault::Failed.because(format!("the name {host} cannot be resolved")))
+}
+
+/// Opens a connection.
+pub async fn connect(address: SocketAddr) -> Result<TcpStream, Miss> {
+    let connected = timeout(CONNECT, TcpStream::connect(address)).await;
+    let stream = connected.map_err(io::Error::from).flatten().map_err(|error| {
+        let port = address.port();
+        match error.kind() {
+            ErrorKind::ConnectionRefused => {
+                Fault::Refused.because(format!("port {port} is closed"))
+            }
+            ErrorKind::TimedOut | ErrorKind::HostUnreachable => {
+                Fault::Silent.because(format!("no answer on port {port}"))
+            }
+            _ => unreachable(&error),
+        }
+    })?;
+    let _ = stream.set_nodelay(true);
+    Ok(stream)
+}
+
+/// The cell of a look that did not leave this member.
+pub fn unreachable(error: &io::Error) -> Miss {
+    Fault::Failed.because(format!("this member cannot send there (see `via`): {error}"))
+}
+
+/// Whether a TCP port accepts.
+pub async fn port(host: &str, port: u16) -> Cell {
+    let address = resolve(host, port).await?;
+    with_socket(connect(address)).await.and(cell::ok())
+}
+
+/// Sends a datagram twice at most, until an answer fits.
+pub async fn is_answered(
+    socket: &UdpSocket,
+    (address, request): (SocketAddr, &[u8]),
+    fits: impl Fn(&[u8]) -> bool,
+) -> Result<bool, Miss> {
+    socket.connect(address).await.map_err(|error| unreachable(&error))?;
+    let mut buffer = [0; 256];
+    for _ in 0..2 {
+        let exchange = async {
+            socket.send(request).await?;
+            loop {
+                // Before it was connected, a raw socket got the replies of every host.
+                let (length, sender) = socket.recv_from(&mut buffer).await?;
+                if sender.ip() == address.ip() && fits(&buffer[..length]) {
+                    return io::Result::Ok(());
+                }
+            }
+        };
+        match timeout(DATAGRAM, exchange).await {
+            Ok(Ok(())) => return Ok(true),
+            // The neighbour table is full: the member's own trouble is no silence of the device.
+            Ok(Err(error))
+                if error.raw_os_error() == Some(rustix::io::Errno::NOBUFS.raw_os_error()) =>
+            {
+                return Err(unreachable(&error));
+            }
+            _ => {}
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,62 @@
+//! Running a site's own check, on the member or on the device.
+
+use crate::child::{self, Ended, OUTPUT_BYTES_MAX};
+use crate::{ssh, survey};
+use serde_json::json;
+use std::time::Duration;
+use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::entry::Target;
+use tiebeam_devices::order::{Grant, Logins};
+use tiebeam_devices::program::{Place, Program};
+
+/// Seconds that a program gets unless it says otherwise; Nagios plug-ins expect as many.
+const TIMEOUT_S: u16 = 10;
+
+/// Runs a program for one device.
+pub async fn run(
+    (program, grant): (&Program, &Grant),
+    target: &Target,
+    logins: &Logins,
+) -> Result<Ended, Miss> {
+    let argv: Result<Vec<_>, _> = program.argv.iter().map(|word| target.fill(word)).collect();
+    let argv = argv.map_err(|why| Fault::Failed.because(why))?;
+    let seconds = program.timeout_s.unwrap_or(TIMEOUT_S);
+    let limit = Duration::from_secs(seconds.into());
+    let ended = match program.on {
+        Place::Device => {
+            let words: Vec<String> = argv.iter().map(|word| ssh::quoted(word)).collect();
+            let ended = ssh::run(target, logins, &format!("exec {}", words.join(" ")), limit).await;
+            ended.map_err(|miss| Miss { fault: Fault::Skipped, ..miss })?
+        }
+        Place::Member => on_member((program, grant), &argv, target, logins, limit).await?,
+    };
+    match ended.is_late {
+        true => Err(Fault::Silent.because(format!("the program did not end within {seconds} s"))),
+        false => Ok(ended),
+    }
+}
+
+async fn on_member(
+    (program, grant): (&Program, &Grant),
+    argv: &[String],
+    target: &Target,
+    logins: &Logins,
+    limit: Duration,
+) -> Result<Ended, Miss> {
+    let mut command = child::command(&grant.program);
+    command.args(argv.iter().skip(1)).current_dir("/").env_remove("SSH_AUTH_SOCK").env("HOME", "/");
+    if let Some((uid, gid)) = grant.account {
+        command.uid(uid).gid(gid);
+    }
+    if program.credential.is_none() {
+        return child::run(command, limit, OUTPUT_BYTES_MAX).await;
+    }
+    let login = survey::login(logins, program.credential.as_ref())?;
+    let input = json!({
+        "device": target.name, "address": target.address.host, "labels": target.labels,
+        "user": login.user, "secret": login.secret,
+    });
+    command.stdin(child::memory_file(&format!("{input}\n"))?);
+    let ended = child::run(command, limit, OUTPUT_BYTES_MAX).await?;
+    Ok(Ended { output: login.mask(&ended.output), errors: login.mask(&ended.errors), ..ended })
+}

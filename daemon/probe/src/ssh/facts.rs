@@ -1,0 +1,95 @@
+//! The facts that one login brings: the script for the device, and how its output is read.
+
+use super::{LIMIT, quoted};
+use serde_json::json;
+use std::collections::BTreeMap;
+use tiebeam_devices::cell::{self, Cell, Fault, Miss};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Target;
+use tiebeam_devices::order::Logins;
+use tiebeam_devices::program::number;
+
+/// `$t` ends a look at a dead file server, so such looks do not pile up on the device.
+const PRELUDE: &str =
+    "set -f; export LC_ALL=C; t=; command -v timeout >/dev/null && t='timeout -s KILL 4';";
+/// The exit status of a program that `timeout` killed.
+const KILLED: &str = "137";
+
+/// The cells of the login, or why there was no login.
+pub type Facts = Result<BTreeMap<Check, Cell>, Miss>;
+
+/// The commands whose output is a fact.
+fn source(check: &Check) -> Option<String> {
+    let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
+    Some(match check {
+        Check::Boot => first_word("sys/kernel/random/boot_id"),
+        Check::Uptime => first_word("uptime"),
+        Check::Load => first_word("loadavg"),
+        Check::Users => r#"a=$(who) && echo "$a" | sed /^$/d | wc -l"#.to_owned(),
+        Check::Jobs => concat!(
+            r#"a=$($t ps -eo args) && echo "$a" | "#,
+            r"sed -n 's/^slurmstepd: \[\([0-9]*\)\..*/\1/p' | sort -u | wc -l"
+        )
+        .to_owned(),
+        Check::Df(path) => format!("$t df -Pk {}", quoted(path)),
+        Check::Mount(path) => format!("$t mountpoint {}", quoted(path)),
+        _ => return None,
+    })
+}
+
+/// Logs in once for all of these checks. The facts are read side by side, so a mount that hangs
+/// costs only its own cell.
+pub async fn ask(target: &Target, logins: &Logins, checks: &[&Check]) -> Facts {
+    let facts = checks.iter().enumerate().filter_map(|(at, check)| {
+        Some(format!(" (o=$(exec 2>&1; {}); echo fact {at} $? $o) &", source(check)?))
+    });
+    let script = format!("{PRELUDE}{} wait", facts.collect::<String>());
+    let ended = super::run(target, logins, &script, LIMIT).await?;
+    let cells = checks.iter().enumerate().map(|(at, check)| {
+        let mark = format!("fact {at} ");
+        let line = ended.output.lines().find_map(|line| line.strip_prefix(&mark));
+        ((*check).clone(), read(check, line.unwrap_or(KILLED)))
+    });
+    Ok(cells.collect())
+}
+
+/// Reads an exit status and the output behind it.
+fn read(check: &Check, line: &str) -> Cell {
+    let (status, text) = line.split_once(' ').unwrap_or((line, ""));
+    let value = match (check, status) {
+        (Check::Ssh, _) | (Check::Mount(_), "0") => return cell::ok(),
+        (_, KILLED) => return Err(Fault::Silent.because(format!("the device hangs at {check}"))),
+        (Check::Df(_) | Check::Mount(_), "1" | "32") => return Err(Fault::Bad.because(text)),
+        (Check::Boot, "0") => Some(json!(cell::line(text))),
+        (Check::Uptime, "0") => text.split('.').next().and_then(number),
+        (Check::Df(_), "0") => free_gib(text).map(|free| json!(free)),
+        (_, "0") => number(text),
+        _ => None,
+    };
+    value.ok_or_else(|| Fault::Failed.because(format!("the device says: {text}")))
+}
+
+/// The column before the percentage: names of file systems and mount points may hold blanks.
+fn free_gib(table: &str) -> Option<f64> {
+    let words: Vec<&str> = table.split(' ').collect();
+    let before_percent = words.windows(2).filter(|pair| pair[1].ends_with('%'));
+    let kib: f64 = before_percent.filter_map(|pair| pair[0].parse().ok()).next()?;
+    Some((kib / f64::from(1 << 20) * 10.0).floor() / 10.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn df_gives_the_free_space_and_not_the_size() {
+        let df = Check::named("df:/my disk");
+        let line = "0 Filesystem 1024-blocks Used Available Capacity Mounted on \
+                    //nas/a b 9437184 7864320 1572864 84% /my disk";
+        assert_eq!(read(&df, line), Ok(json!(1.5)));
+        for (line, fault) in [("137", Fault::Silent), ("1 no", Fault::Bad), ("0 ?", Fault::Failed)]
+        {
+            assert_eq!(read(&df, line).unwrap_err().fault, fault);
+        }
+    }
+}

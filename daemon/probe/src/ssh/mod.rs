@@ -1,0 +1,177 @@
+//! Logging in with OpenSSH's own program, so the site's keys, jump hosts and known hosts hold.
+
+pub mod facts;
+
+use crate::child::{self, Ended, OUTPUT_BYTES_MAX};
+use crate::memo::{Freshness, Memo};
+use std::io::{Seek, SeekFrom};
+use std::time::Duration;
+use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::entry::Target;
+use tiebeam_devices::order::Logins;
+use tokio::process::Command;
+
+/// Time for a login.
+pub const LIMIT: Duration = Duration::from_secs(8);
+/// The first line of every script: it proves the login whatever the script does afterwards.
+const GREETING: &str = "tiebeam-logged-in\n";
+/// The host's name in a file of known hosts that holds one pin.
+const ALIAS: &str = "device";
+
+/// This key exchange costs the client a sixth of the processor time of OpenSSH's default.
+const CHEAP_EXCHANGE: &str = "curve25519-sha256";
+/// How long the site's configuration of a host is remembered.
+const CONFIGURED_FOR: Duration = Duration::from_secs(600);
+
+static EXCHANGES: Memo<Option<String>> = Memo::new();
+
+/// Options that no site may change: a shared connection would pass by the pin, and a device gets no
+/// way back to the member.
+const OPTIONS: [&str; 9] = [
+    "BatchMode=yes",
+    "ClearAllForwardings=yes",
+    "ConnectTimeout=6",
+    "ControlPath=none",
+    "ForwardAgent=no",
+    "ForwardX11=no",
+    "HashKnownHosts=no",
+    "LogLevel=INFO",
+    "UpdateHostKeys=no",
+];
+
+/// What ssh's messages mean. The first that fits counts.
+const MESSAGES: [(&str, Fault, &str); 10] = [
+    ("IDENTIFICATION HAS CHANGED", Fault::Changed, "the host key has changed; see device_trust"),
+    (
+        "Host key verification failed",
+        Fault::Refused,
+        "the host key is not pinned; run device_trust",
+    ),
+    ("Load key \"/dev/stdin\"", Fault::Failed, "the credential is no private key for ssh"),
+    ("Permission denied (", Fault::Refused, "the ssh login is denied"),
+    ("Too many authentication", Fault::Refused, "the ssh login is denied"),
+    ("Connection refused", Fault::Refused, "the port of ssh is closed"),
+    ("timed out", Fault::Silent, "no answer to ssh"),
+    ("No route to host", Fault::Silent, "no answer to ssh"),
+    ("Connection closed", Fault::Refused, "sshd closed the connection"),
+    ("Connection reset", Fault::Refused, "sshd closed the connection"),
+];
+
+/// A file in the probe's directory that goes with its value. It never holds a secret.
+struct Scratch(String);
+
+impl Scratch {
+    fn new(content: &str) -> Result<Scratch, Miss> {
+        let file = Scratch(format!("ssh-{}", uuid::Uuid::now_v7().simple()));
+        match std::fs::write(&file.0, content) {
+            Ok(()) => Ok(file),
+            Err(error) => Err(Fault::Failed.because(format!("cannot write for ssh: {error}"))),
+        }
+    }
+
+    /// Makes this file the only one with known hosts.
+    fn as_known_hosts(&self, command: &mut Command) {
+        command
+            .arg(format!("-oUserKnownHostsFile={}", self.0))
+            .arg(format!("-oHostKeyAlias={ALIAS}"));
+        command.args([
+            "-oGlobalKnownHostsFile=/dev/null",
+            "-oCheckHostIP=no",
+            "-oVerifyHostKeyDNS=no",
+        ]);
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// One word for the device's shell, whatever characters the word has. Inside quotes fish still
+/// reads backslashes and csh still reads `!`, so both stand outside.
+pub fn quoted(word: &str) -> String {
+    let escape = |c: char| if "'\\!".contains(c) { format!("'\\{c}'") } else { c.to_string() };
+    format!("'{}'", word.chars().map(escape).collect::<String>())
+}
+
+/// The option that puts the cheap key exchange first among those that the site allows for a host.
+async fn key_exchanges(host: &str) -> Option<String> {
+    let mut ssh = child::command("ssh");
+    ssh.args(["-G", "--", host]);
+    let options = child::run(ssh, LIMIT, OUTPUT_BYTES_MAX).await.ok()?.output;
+    let allowed = options.lines().find_map(|line| line.strip_prefix("kexalgorithms "))?;
+    let mut allowed: Vec<&str> = allowed.split(',').collect();
+    allowed.sort_by_key(|name| *name != CHEAP_EXCHANGE);
+    Some(format!("-oKexAlgorithms={}", allowed.join(",")))
+}
+
+async fn call(
+    mut ssh: Command,
+    target: &Target,
+    line: &str,
+    limit: Duration,
+) -> Result<Ended, Miss> {
+    let fresh = Freshness { began: tokio::time::Instant::now(), max_age: CONFIGURED_FOR };
+    ssh.args(EXCHANGES.get(&target.address.host, fresh, key_exchanges(&target.address.host)).await);
+    ssh.args(["-n", "-T"]).args(OPTIONS.map(|option| format!("-o{option}")));
+    ssh.args(target.address.port.map(|port| format!("-p{port}")));
+    ssh.args(["--", &target.address.host, line]);
+    child::run(ssh, limit, OUTPUT_BYTES_MAX).await
+}
+
+fn why_not(ended: &Ended) -> Miss {
+    match MESSAGES.iter().find(|(message, ..)| ended.errors.contains(message)) {
+        Some((_, fault, why)) => fault.because(why),
+        None if ended.is_late => Fault::Silent.because("no answer to ssh"),
+        None if ended.status == Some(255) => Fault::Failed.because(ended.complaint()),
+        None => Fault::Refused.because(format!("the login has no shell: {}", ended.complaint())),
+    }
+}
+
+/// Runs a script of `sh` on the device. An error means that there was no login.
+pub async fn run(
+    target: &Target,
+    logins: &Logins,
+    script: &str,
+    limit: Duration,
+) -> Result<Ended, Miss> {
+    let way = target.ssh.as_ref().ok_or_else(|| Fault::Skipped.because("the device has no ssh"))?;
+    let mut ssh = child::command("ssh");
+    ssh.arg("-oStrictHostKeyChecking=yes");
+    let pin = target.pins.ssh.as_ref().map(|key| Scratch::new(&format!("{ALIAS} {key}\n")));
+    let pin = pin.transpose()?;
+    pin.iter().for_each(|file| file.as_known_hosts(&mut ssh));
+    let mut user = way.user.as_ref();
+    if way.credential.is_some() {
+        let login = crate::survey::login(logins, way.credential.as_ref())?;
+        user = user.or(Some(&login.user));
+        // ssh closes every other inherited file. It opens this one anew, and so reads from the
+        // start; as input for the device the file is at its end.
+        let mut key = child::memory_file(&format!("{}\n", login.secret.trim().replace('\r', "")))?;
+        let _ = key.seek(SeekFrom::End(0));
+        ssh.stdin(key).args(["-oIdentitiesOnly=yes", "-i/dev/stdin"]);
+    }
+    ssh.args(user.map(|user| format!("-l{user}")));
+    // The login shell may be csh or fish.
+    let line = format!("exec sh -c {}", quoted(&format!("echo {}; {script}", GREETING.trim())));
+    let ended = call(ssh, target, &line, limit).await?;
+    match ended.output.split_once(GREETING) {
+        Some((_, output)) => Ok(Ended { output: output.to_owned(), ..ended.clone() }),
+        None => Err(why_not(&ended)),
+    }
+}
+
+/// The host key, without a login. A key that differs from the pin is an error.
+pub async fn host_key(target: &Target) -> Result<String, Miss> {
+    let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
+    let known = Scratch::new(&pinned.unwrap_or_default())?;
+    let mut ssh = child::command("ssh");
+    ssh.args(["-oStrictHostKeyChecking=accept-new", "-oPreferredAuthentications=none"]);
+    known.as_known_hosts(&mut ssh);
+    let ended = call(ssh, target, "true", LIMIT).await?;
+    let has_passed = ended.status == Some(0) || ended.errors.contains("Permission denied (");
+    let keys = std::fs::read_to_string(&known.0).unwrap_or_default();
+    let key = keys.lines().find_map(|line| line.strip_prefix(ALIAS)).filter(|_| has_passed);
+    key.map(|key| key.trim().to_owned()).ok_or_else(|| why_not(&ended))
+}

@@ -1,0 +1,126 @@
+//! One survey: a task for each device, all within the survey's time.
+
+use crate::bmc::{self, Purpose};
+use crate::look::{self, Look};
+use crate::memo::{Freshness, Memo};
+use crate::{net, slurm, ssh};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_devices::cell::{self, Fault, Miss};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Target;
+use tiebeam_devices::order::{Finding, Grant, Login, Logins, Question, Request, Survey, Surveyed};
+use tokio::time::{Instant, timeout_at};
+
+static SLURM: Memo<Surveyed> = Memo::new();
+
+/// What the looks of one survey share.
+pub struct Scope {
+    /// The survey without its targets.
+    pub survey: Survey,
+    /// What the member's settings say of each program.
+    pub grants: BTreeMap<String, Result<Grant, String>>,
+    /// How new answers must be.
+    pub fresh: Freshness,
+}
+
+/// The cell of a check that the survey did not reach.
+pub fn no_time() -> Miss {
+    Fault::Late.because("no time; ask for fewer devices, or raise timeout_s")
+}
+
+/// The credential of this name, with its secret.
+pub fn login<'a>(logins: &'a Logins, name: Option<&String>) -> Result<&'a Login, Miss> {
+    let name =
+        name.ok_or_else(|| Fault::Failed.because("the device's entry names no credential"))?;
+    let login = logins.get(name).filter(|login| !login.secret.is_empty());
+    login.ok_or_else(|| Fault::Failed.because(format!("{name} has no secret; run credential_set")))
+}
+
+/// Answers a request.
+pub async fn run(Request { mut survey, grants, .. }: Request) -> Surveyed {
+    let mut targets = std::mem::take(&mut survey.targets);
+    let fresh = Freshness { began: Instant::now(), max_age: Duration::from_secs(survey.max_age_s) };
+    let scope = Arc::new(Scope { survey, grants, fresh });
+    if scope.survey.question == Question::Slurm {
+        return scope.in_time(SLURM.get("", fresh, slurm::ask())).await;
+    }
+    // If the time does not reach for all, the next survey begins with the others.
+    targets.sort_by_cached_key(|(target, _)| look::last_seen(&target.name));
+    let start = |(target, checks): (Target, Vec<Check>)| {
+        let scope = scope.clone();
+        (target.name.clone(), tokio::spawn(async move { scope.finding(&target, &checks).await }))
+    };
+    let mut findings = BTreeMap::new();
+    for (name, task) in targets.into_iter().map(start).collect::<Vec<_>>() {
+        findings.insert(name, task.await.map_err(|_| Fault::Failed.because("the probe failed"))?);
+    }
+    Ok(findings)
+}
+
+impl Scope {
+    /// Does work unless the survey's time ends first.
+    pub async fn in_time<T>(&self, work: impl Future<Output = Result<T, Miss>>) -> Result<T, Miss> {
+        let deadline = self.fresh.began + Duration::from_secs(self.survey.timeout_s);
+        timeout_at(deadline, work).await.unwrap_or_else(|_| Err(no_time()))
+    }
+
+    /// The revision that set a credential.
+    pub fn revision(&self, credential: &str) -> Option<u64> {
+        self.survey.logins.get(credential).map(|login| login.revision)
+    }
+
+    async fn finding(&self, target: &Target, checks: &[Check]) -> Finding {
+        let finding = match &self.survey.question {
+            Question::Checks | Question::Slurm => {
+                Look { scope: self, target, checks }.finding().await
+            }
+            Question::Machine => {
+                let addresses = net::addresses(&target.address.host).await;
+                Finding { addresses, ..Box::pin(self.ask_bmc(target, Purpose::Identify)).await }
+            }
+            Question::Trust => Box::pin(self.trust(target)).await,
+            Question::Discover(credentials) => Box::pin(self.discover(target, credentials)).await,
+        };
+        let took_ms = u64::try_from(self.fresh.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Finding { took_ms, ..finding }
+    }
+
+    /// What the BMC says; the cell `bmc` tells how the conversation went.
+    async fn ask_bmc(&self, target: &Target, purpose: Purpose) -> Finding {
+        if target.bmc.is_none() {
+            return Finding::default();
+        }
+        let report = self.in_time(bmc::talk(target, &self.survey.logins, purpose)).await;
+        let cells = [(Check::Bmc, report.clone().and(cell::ok()))].into();
+        let bmc::Report { pins, systems, .. } = report.unwrap_or_default();
+        Finding { cells, pins, systems, ..Finding::default() }
+    }
+
+    async fn trust(&self, target: &Target) -> Finding {
+        let host_key = async {
+            target.ssh.as_ref()?;
+            Some(self.in_time(ssh::host_key(target)).await)
+        };
+        let (mut finding, host_key) = tokio::join!(self.ask_bmc(target, Purpose::Trust), host_key);
+        if let Some(host_key) = host_key {
+            finding.pins.ssh = host_key.clone().ok();
+            finding.cells.insert(Check::Ssh, host_key.and(cell::ok()));
+        }
+        finding
+    }
+
+    async fn discover(&self, target: &Target, credentials: &[String]) -> Finding {
+        let (mut target, mut finding) = (target.clone(), Finding::default());
+        for name in credentials {
+            let credential = Some(name.clone());
+            target.bmc.iter_mut().for_each(|bmc| bmc.credential.clone_from(&credential));
+            finding = Finding { credential, ..self.ask_bmc(&target, Purpose::Discover).await };
+            if finding.cells.get(&Check::Bmc) != Some(&Err(bmc::denial())) {
+                break;
+            }
+        }
+        finding
+    }
+}

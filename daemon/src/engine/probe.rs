@@ -1,0 +1,123 @@
+//! This member's probe for surveys: one child process, started with the first survey and ended when
+//! none has come for a while. A probe that dies costs the surveys under way and nothing else.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tiebeam_devices::cell::Fault;
+use tiebeam_devices::order::{Request, Surveyed};
+use tiebeamd_probe::{ARGUMENT, INHERITED, PAUSE_AFTER_DENIAL, SURVEY};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+/// The probe's working directory below the data folder.
+const FOLDER: &str = "probe";
+/// Surveys at once: each holds its devices in memory.
+const SURVEYS_MAX: usize = 256;
+/// What the probe gets beyond a survey's own time.
+pub const MARGIN: Duration = Duration::from_secs(3);
+
+/// A request on its way: its number, its line, and where the answer goes.
+type Order = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<Surveyed>);
+
+/// The way to the probe.
+pub struct Probe {
+    orders: mpsc::Sender<Order>,
+    room: Semaphore,
+    numbers: AtomicU64,
+}
+
+/// The variables that a probe gets from the daemon.
+pub fn environment() -> BTreeMap<String, String> {
+    INHERITED.iter().filter_map(|name| Some(((*name).into(), std::env::var(name).ok()?))).collect()
+}
+
+impl Probe {
+    /// Starts no process yet. `program` is the daemon's own.
+    pub fn new(program: PathBuf, data: &Path) -> Probe {
+        let (orders, taken) = mpsc::channel(1);
+        tokio::spawn(keep(program, data.join(FOLDER), taken));
+        Probe { orders, room: Semaphore::new(SURVEYS_MAX), numbers: AtomicU64::new(0) }
+    }
+
+    /// Has the probe answer a request, whose secrets are open.
+    ///
+    /// # Errors
+    /// The probe cannot be started, has ended, or does not answer.
+    pub async fn ask(&self, mut request: Request) -> Surveyed {
+        let failed = |why: &str| Fault::Failed.because(format!("the member's probe {why}"));
+        let _room = self.room.try_acquire().map_err(|_| failed("has too many surveys"))?;
+        request.number = self.numbers.fetch_add(1, Relaxed);
+        let line = Zeroizing::new(serde_json::to_vec(&request).unwrap_or_default());
+        let (reply, answer) = oneshot::channel();
+        let exchange = async {
+            self.orders.send((request.number, line, reply)).await.ok()?;
+            answer.await.ok()
+        };
+        let limit = Duration::from_secs(request.survey.timeout_s) + MARGIN;
+        let answer = timeout(limit, exchange).await.map_err(|_| failed("does not answer"))?;
+        answer.ok_or_else(|| failed("has ended; the daemon's log says why"))?
+    }
+}
+
+async fn keep(program: PathBuf, folder: PathBuf, mut orders: mpsc::Receiver<Order>) {
+    while let Some(first) = orders.recv().await {
+        let served = async { serve(start(&program, &folder).await?, first, &mut orders).await };
+        if let Err(error) = served.await {
+            tracing::warn!(%error, "the probe for devices failed");
+        }
+    }
+}
+
+async fn start(program: &Path, folder: &Path) -> io::Result<Child> {
+    // A probe that was killed has left files of ssh behind.
+    let _ = tokio::fs::remove_dir_all(folder).await;
+    tokio::fs::create_dir_all(folder).await?;
+    let mut command = Command::new(program);
+    command.arg0("tiebeamd").args([ARGUMENT, SURVEY]).current_dir(folder);
+    command.env_clear().envs(environment()).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.kill_on_drop(true).spawn()
+}
+
+/// Writes and reads side by side: either pipe may be full while the other one is.
+async fn serve(
+    mut child: Child,
+    first: Order,
+    orders: &mut mpsc::Receiver<Order>,
+) -> io::Result<()> {
+    let pipes = child.stdin.take().zip(child.stdout.take());
+    let (mut input, output) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+    let replies = Mutex::new(BTreeMap::<u64, oneshot::Sender<Surveyed>>::new());
+    let waiting = || replies.lock().unwrap_or_else(PoisonError::into_inner);
+    let write = async {
+        let mut next = Some(first);
+        while let Some((number, line, reply)) = next {
+            waiting().retain(|_, reply| !reply.is_closed());
+            waiting().insert(number, reply);
+            input.write_all(&line).await?;
+            input.write_all(b"\n").await?;
+            // The probe remembers denied logins, so it outlives the longest survey and that pause.
+            next = timeout(3 * PAUSE_AFTER_DENIAL, orders.recv()).await.ok().flatten();
+        }
+        Ok(())
+    };
+    let read = async {
+        let mut lines = BufReader::new(output).lines();
+        while let Some(line) = lines.next_line().await? {
+            let (number, answer): (u64, Surveyed) = serde_json::from_str(&line)?;
+            let _ = waiting().remove(&number).map(|reply| reply.send(answer));
+        }
+        Err(io::Error::other(format!("it ended with {}", child.wait().await?)))
+    };
+    tokio::select! {
+        ended = write => ended,
+        ended = read => ended,
+    }
+}

@@ -1,0 +1,18 @@
+//! Which machine this node runs on, so that a job on a device can tell that the device is a member.
+
+use serde_json::{Value, json};
+use std::net::IpAddr;
+
+/// The system's UUID and addresses, as far as the daemon's user may read them.
+pub fn facts() -> Value {
+    let uuid = std::fs::read_to_string("/sys/class/dmi/id/product_uuid").ok();
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let addresses = interfaces.filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        v4.or(address.as_sockaddr_in6().map(|v6| v6.ip().into()))
+    });
+    let addresses: Vec<IpAddr> = addresses.filter(|ip| !ip.is_loopback()).collect();
+    // A null would stop Ruby's and other strict clients of XML-RPC that read `node_info`.
+    json!({"uuid": uuid.unwrap_or_default().trim().to_lowercase(), "addresses": addresses})
+}

@@ -1,0 +1,73 @@
+//! Surveys and acts on their way to a probe. Secrets are opened on the member that looks or acts,
+//! and that member's own settings decide which programs run.
+
+use super::waits::wait_for_key;
+use crate::cluster::ask;
+use crate::engine::{Engine, probe};
+use std::time::Duration;
+use tiebeam_devices::cell::Fault;
+use tiebeam_devices::order::{Act, Grant, Logins, Request, Survey, Surveyed};
+use tiebeam_devices::program::{Place, Program};
+use tiebeam_proto::report;
+use tiebeamd_host::CommandSpec;
+use zeroize::Zeroizing;
+
+/// Has a member make a survey.
+///
+/// # Errors
+/// The member could not look.
+pub async fn survey(engine: &Engine, node: u32, survey: Survey) -> Surveyed {
+    if node == engine.identity.node_id {
+        return survey_here(engine, survey).await;
+    }
+    let failed = |why: String| Fault::Failed.because(format!("node {node} could not look: {why}"));
+    let member = engine.board.state().members.get(&node).map(|member| member.raft_id);
+    let member = member.ok_or_else(|| failed("it is no member".to_owned()))?;
+    let request = ask::post("/survey".to_owned(), serde_json::to_vec(&survey).unwrap_or_default());
+    let limit = Duration::from_secs(survey.timeout_s) + probe::MARGIN;
+    let answer = engine.cluster.ask(member, request, limit).await;
+    let answer = answer.map_err(|error| failed(report::chain(&error)))?;
+    serde_json::from_slice(&answer).map_err(|error| failed(error.to_string()))?
+}
+
+/// Makes a survey on this member.
+///
+/// # Errors
+/// The probe could not look.
+pub async fn survey_here(engine: &Engine, mut survey: Survey) -> Surveyed {
+    open(engine, &mut survey.logins).await;
+    let grants = survey.programs.iter().map(|(name, one)| (name.clone(), grant(engine, one)));
+    let grants = grants.collect();
+    engine.probe.ask(Request { number: 0, survey, grants }).await
+}
+
+/// A secret that cannot be opened becomes empty, and only the cells that need it say so.
+async fn open(engine: &Engine, logins: &mut Logins) {
+    for login in logins.values_mut() {
+        wait_for_key(&engine.keys.cluster, &login.secret).await;
+        let opened = engine.keys.cluster.open(&login.secret).ok();
+        let secret = opened.and_then(|json| serde_json::from_slice(json.expose()).ok());
+        login.secret = secret.unwrap_or_default();
+    }
+}
+
+fn grant(engine: &Engine, program: &Program) -> Result<Grant, String> {
+    let granted = match program.on {
+        Place::Member => engine.host.policy().allowance(&program.argv),
+        Place::Device => engine.host.policy().check_enabled().and(Ok(Default::default())),
+    };
+    let node = engine.identity.node_id;
+    let (program, account) = granted.map_err(|error| format!("node {node}: {}", error.chain()))?;
+    Ok(Grant { program, account })
+}
+
+/// Makes a command of an act: this program as a probe, with the order on its input.
+pub async fn as_command(engine: &Engine, mut act: Act, spec: &mut CommandSpec) {
+    open(engine, &mut act.logins).await;
+    let program = engine.host.own_program().to_string_lossy();
+    spec.argv = [&program, tiebeamd_probe::ARGUMENT, tiebeamd_probe::ACT].map(String::from).into();
+    spec.env = probe::environment();
+    spec.stdin = Zeroizing::new(serde_json::to_vec(&act).unwrap_or_default());
+    // The filter for outputs would not find a password inside the JSON.
+    spec.secrets = act.logins.into_values().map(|login| Zeroizing::new(login.secret)).collect();
+}

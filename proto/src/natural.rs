@@ -1,0 +1,24 @@
+//! The order in which people expect names: `n9` before `n10`.
+
+/// Digits that numbers are filled up to: those of 64 bits.
+const DIGITS: usize = 20;
+
+/// What to sort a name by.
+pub fn key(name: &str) -> Vec<u8> {
+    let mut key = Vec::new();
+    for run in name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
+        if run[0].is_ascii_digit() {
+            key.resize(key.len() + DIGITS.saturating_sub(run.len()), b'0');
+        }
+        key.extend(run);
+    }
+    key
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn numbers_count_by_their_value() {
+        assert!(["n", "n9", "n10", "n10a", "n011", "o1"].is_sorted_by_key(|name| super::key(name)));
+    }
+}
