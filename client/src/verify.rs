@@ -3,7 +3,8 @@
 //! The folder holds, per day, job files (`yyyy/mm/dd/<id>.yaml`) and a `chain.jsonl` with one line
 //! for every record that was archived that day. The lines of all days together must be one
 //! unbroken sequence of hashes; every job file that is there must have the hash that its line
-//! says; so must every addendum in it. A job without a file was pruned, and is counted.
+//! says; so must every addendum in it. A job without a file was pruned and is counted, unless the
+//! folder's `bounds.json` demands that file.
 //!
 //! Where a job's file is gone, the line's hash is only believed. `proof.jsonl` has the second chain
 //! ([`tiebeam_proto::proof`]), of which every link is computed. What neither shows is an end that
@@ -23,6 +24,7 @@ use std::path::{Path, PathBuf};
 use tiebeam_proto::canonical;
 use tiebeam_proto::chain::{self, ChainLine, Hash, LINES_NAME};
 use tiebeam_proto::jobfile;
+use tiebeam_proto::jobfile::bounds::{self, Bounds};
 use tiebeam_proto::proof::{self, ProofLine};
 
 /// How deep the folders of days lie.
@@ -78,6 +80,8 @@ pub struct FolderReport {
     pub computed_from: u64,
     /// The last link of the second chain, in text form; empty if there is none.
     pub computed_head: String,
+    /// Job files in which an output, or the whole record, was erased.
+    pub erased: u64,
     /// How many problems there are.
     pub problem_count: u64,
     /// The first of them, in the order of the chain.
@@ -88,9 +92,10 @@ pub struct FolderReport {
 struct Filed {
     path: PathBuf,
     job: String,
-    this: Hash,
+    hashes: (Hash, Hash),
     matched: bool,
-    digest: Hash,
+    /// `None` if the whole record was erased.
+    digest: Option<Hash>,
     /// Whether the second chain has it: as far as the record tells, and by a line.
     proven: (bool, bool),
 }
@@ -98,6 +103,7 @@ struct Filed {
 /// An addendum in a job file.
 struct Late {
     form: Vec<u8>,
+    is_erased: bool,
     /// Whether a line has confirmed it.
     matched: bool,
 }
@@ -111,8 +117,11 @@ struct Check {
     edited: BTreeSet<u64>,
     /// Per job: the addenda in its file.
     addenda: BTreeMap<String, Vec<Late>>,
-    /// Per record of an addendum that a line has confirmed: its file and digest.
-    late: BTreeMap<u64, (String, Hash)>,
+    /// Per record of an addendum: its job, and its digest if the first chain has confirmed it.
+    late: BTreeMap<u64, (String, Option<Hash>)>,
+    bounds: Bounds,
+    /// The first line of the second chain: its record, and the hash that it follows.
+    junction: Option<(u64, Hash)>,
     chain: Runs,
     second: Runs,
     problems: Vec<FolderProblem>,
@@ -123,6 +132,8 @@ struct Check {
 /// # Errors
 /// What the operating system said when a file or folder could not be read.
 pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
+    // In a folder that is in use, files come before a bound moves and go after one has moved.
+    let files_to = read_bounds(folder).unwrap_or_default().files_to;
     let mut paths = Vec::new();
     list(folder, DEPTH_MAX, &mut paths)?;
     paths.sort();
@@ -131,15 +142,33 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     for path in paths.iter().filter(|path| path.extension().is_some_and(|e| e == "yaml")) {
         check.file(path)?;
     }
+    match read_bounds(folder) {
+        Some(bounds) => check.bounds = Bounds { files_to, ..bounds },
+        None => check.problem(None, &folder.join(bounds::NAME), 0, "it holds no bounds"),
+    }
+    let second: Vec<_> = paths.iter().filter(|path| named(path, proof::LINES_NAME)).collect();
+    check.junction = second.iter().filter_map(|path| first_proof(path)).min();
     for path in paths.iter().filter(|path| named(path, LINES_NAME)) {
         check.lines(path)?;
     }
-    for path in paths.iter().filter(|path| named(path, proof::LINES_NAME)) {
+    check.join();
+    for path in second {
         check.second_lines(path)?;
     }
-    check.join();
+    check.join_second();
     check.leftovers();
     Ok(check.finish())
+}
+
+/// `None` if the file is there and malformed.
+fn read_bounds(folder: &Path) -> Option<Bounds> {
+    let text = fs::read(folder.join(bounds::NAME));
+    text.map_or(Some(Bounds::default()), |text| serde_json::from_slice(&text).ok())
+}
+
+fn first_proof(path: &Path) -> Option<(u64, Hash)> {
+    let line = BufReader::new(File::open(path).ok()?).lines().next()?.ok()?;
+    ProofLine::parse(line.as_bytes()).map(|(index, previous, _)| (index, previous))
 }
 
 fn list(folder: &Path, depth: usize, paths: &mut Vec<PathBuf>) -> io::Result<()> {
@@ -189,7 +218,9 @@ impl Check {
         };
         let index = Some(link.index);
         let form = canonical::to_vec(&parsed.record);
-        if !chain::holds(&link, &form) {
+        let is_erased = proof::is_erased(&parsed.record);
+        self.report.erased += u64::from(is_erased || parsed.addenda.iter().any(proof::is_erased));
+        if !is_erased && !chain::holds(&link, &form) {
             self.edited.insert(link.index);
             self.problem(
                 index,
@@ -203,24 +234,25 @@ impl Check {
         if parsed.record["job"] != *stem {
             self.problem(index, path, 0, "it holds the record of another job than its name says");
         }
-        let this = chain::from_text(&link.this).unwrap_or(chain::GENESIS);
+        let hash = |text| chain::from_text(text).unwrap_or(chain::GENESIS);
         let job = stem.to_owned();
         let filed = Filed {
             path: path.to_owned(),
             job,
-            this,
+            hashes: (hash(&link.previous), hash(&link.this)),
             matched: false,
-            digest: proof::digest(&form),
+            digest: (!proof::is_tombstone(&parsed.record)).then(|| proof::digest(&form)),
             // Whoever writes this field writes the second chain.
-            proven: (!parsed.record["log"].is_null(), false),
+            proven: (is_erased || !parsed.record["log"].is_null(), false),
         };
         if let Some(other) = self.files.insert(link.index, filed) {
             let what = format!("{} has the same place in the chain", other.path.display());
             self.problem(index, path, 0, what);
         }
         if !parsed.addenda.is_empty() {
-            let late = parsed.addenda.iter().map(canonical::to_vec);
-            let late = late.map(|form| Late { form, matched: false });
+            let late =
+                parsed.addenda.iter().map(|one| (canonical::to_vec(one), proof::is_erased(one)));
+            let late = late.map(|(form, is_erased)| Late { form, is_erased, matched: false });
             self.addenda.insert(stem.to_owned(), late.collect());
         }
         Ok(())
@@ -238,6 +270,17 @@ impl Check {
             };
             self.report.lines += 1;
             self.line(path, number, &line, hashes);
+            let is_before = |(first, _): &(u64, Hash)| first.checked_sub(1) == Some(line.index);
+            if let Some((first, _)) =
+                self.junction.filter(|one| is_before(one) && one.1 != hashes.1)
+            {
+                self.problem(
+                    Some(first),
+                    path,
+                    number,
+                    "the second chain does not begin behind it",
+                );
+            }
             if let Some(what) = self.chain.add((path, number), line.index, hashes) {
                 self.problem(Some(line.index), path, number, what);
             }
@@ -251,6 +294,10 @@ impl Check {
             let Some((index, previous, digest)) = ProofLine::parse(bytes) else {
                 return self.problem(None, path, number, "it is no line of the second chain");
             };
+            // A running node writes these lines first. The head must not cover what is not there.
+            if index > self.report.to {
+                return;
+            }
             let hashes = (previous, proof::link(&previous, &digest));
             if let Some(what) = self.second.add((path, number), index, hashes) {
                 self.problem(Some(index), path, number, what);
@@ -270,9 +317,13 @@ impl Check {
     fn not_of(&mut self, index: u64, digest: &Hash) -> Option<PathBuf> {
         if let Some(filed) = self.files.get_mut(&index) {
             filed.proven.1 = true;
-            return (filed.digest != *digest).then(|| filed.path.clone());
+            return filed.digest.is_some_and(|own| own != *digest).then(|| filed.path.clone());
         }
-        let (job, _) = self.late.get(&index).filter(|(_, here)| here != digest)?;
+        let (job, here) = self.late.get(&index)?;
+        for late in self.addenda.get_mut(job).into_iter().flatten() {
+            late.matched |= late.is_erased && proof::digest(&late.form) == *digest;
+        }
+        here.filter(|here| here != digest)?;
         let file = self.files.values().find(|filed| filed.job == *job);
         file.map(|filed| filed.path.clone())
     }
@@ -284,21 +335,26 @@ impl Check {
         match line.kind.as_str() {
             "addendum" => {
                 let late = job.and_then(|job| self.addenda.get_mut(job)).into_iter().flatten();
+                let mut digest = None;
                 for late in late.filter(|late| chain::hash(&previous, &late.form) == this) {
-                    late.matched = true;
-                    let job = job.unwrap_or_default().to_owned();
-                    self.late.insert(line.index, (job, proof::digest(&late.form)));
+                    (late.matched, digest) = (true, Some(proof::digest(&late.form)));
                 }
+                self.late.insert(line.index, (job.unwrap_or_default().to_owned(), digest));
             }
             "read" | "modify" | "act" => match self.files.get_mut(&line.index) {
                 None if self.edited.contains(&line.index) => {}
+                None if self.bounds.demand(line.index, line.kind == "read") => {
+                    let job = job.unwrap_or_default();
+                    let what = format!("the file of job {job} was removed; other members have it");
+                    self.problem(index, path, number, what);
+                }
                 None => {
                     self.report.pruned += 1;
                     if self.report.missing.len() < MISSING_MAX {
                         self.report.missing.extend(job.map(str::to_owned));
                     }
                 }
-                Some(filed) if filed.this == this && Some(&*filed.job) == job => {
+                Some(filed) if filed.hashes == (previous, this) && Some(&*filed.job) == job => {
                     filed.matched = true;
                     self.report.files += 1;
                 }
@@ -312,13 +368,24 @@ impl Check {
         }
     }
 
-    /// Checks that the lines of all days are one chain, of each kind.
+    /// Checks that the lines of all days are one chain.
     fn join(&mut self) {
         let Joined { from, to, head, findings } = std::mem::take(&mut self.chain).join();
         (self.report.from, self.report.to, self.report.head) = (from, to, chain::to_text(&head));
-        let second = std::mem::take(&mut self.second).join();
-        for (index, path, line, what) in findings.into_iter().chain(second.findings) {
+        for (index, path, line, what) in findings {
             self.problem(Some(index), &path, line, what);
+        }
+    }
+
+    /// The same for the second chain, which must lie within the first one and end with it.
+    fn join_second(&mut self) {
+        let (second, to) = (std::mem::take(&mut self.second).join(), self.report.to);
+        for (index, path, line, what) in second.findings {
+            self.problem(Some(index), &path, line, what);
+        }
+        if (1..self.report.from).contains(&second.from) {
+            let what = format!("record {} has a line in the second chain only", second.from);
+            self.problem(Some(second.from), Path::new(LINES_NAME), 0, what);
         }
         self.report.computed_from = second.from;
         if second.from > 0 {

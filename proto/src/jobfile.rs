@@ -5,6 +5,7 @@
 //! same text on every node. The text itself is not hashed. This module reads and writes no file:
 //! the daemon's projection and the offline check do.
 
+pub mod bounds;
 mod emit;
 
 use crate::record::ChainLink;

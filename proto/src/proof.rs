@@ -9,15 +9,20 @@
 
 use crate::canonical;
 use crate::chain::{self, Hash};
+use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
+use std::sync::LazyLock;
 
 /// Keeps a link apart from every other use of SHA-256.
 const DOMAIN: &[u8] = b"tiebeam record 2\0";
 
-/// What can be erased of a command that has a salt, without breaking the chain.
-const ERASABLE: [&str; 3] = ["output", "output_sha256", "salt"];
+/// What can be erased of a command or a result that has a salt, without breaking the chain.
+const ERASABLE: [&str; 6] =
+    ["output", "output_sha256", "result_desc", "result_output", "result_warnings", "salt"];
+/// The members of a record that hold such parts, beside the list `commands`.
+const PARTS: [&str; 2] = ["command", "result"];
 
 /// The member that stands for what can be erased.
 const SEAL: &str = "erasable";
@@ -31,7 +36,8 @@ pub fn digest(canonical: &[u8]) -> Hash {
 /// Whether there may be a salt. Few records have one, and the others need not be read.
 fn has_salt(canonical: &[u8]) -> bool {
     const KEY: &[u8] = br#""salt":"#;
-    canonical.windows(KEY.len()).any(|bytes| bytes == KEY)
+    static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(KEY));
+    FINDER.find(canonical).is_some()
 }
 
 /// The record with the digest of what can be erased in the place of that.
@@ -41,10 +47,22 @@ fn hashed_form(canonical: &[u8]) -> Option<Vec<u8>> {
     if let Some(Value::Array(commands)) = fields.get_mut("commands") {
         commands.iter_mut().for_each(seal);
     }
-    if let Some(command) = fields.get_mut("command") {
-        seal(command);
+    for name in PARTS {
+        fields.get_mut(name).into_iter().for_each(seal);
     }
     Some(canonical::to_vec(&record))
+}
+
+/// Whether this is what a record leaves in its file when it is erased whole.
+pub fn is_tombstone(record: &Value) -> bool {
+    record.as_object().is_some_and(|members| members.keys().eq(["erased_by", "job"]))
+}
+
+/// Whether something of a record was erased: then its hash in the first chain cannot be computed.
+pub fn is_erased(record: &Value) -> bool {
+    let commands = record["commands"].as_array().into_iter().flatten();
+    is_tombstone(record)
+        || commands.chain(PARTS.map(|name| &record[name])).any(|part| part.get(SEAL).is_some())
 }
 
 /// Puts the digest of a command's erasable members in their place. One whose members were erased

@@ -193,6 +193,9 @@ pub struct ResultRecord {
     /// Warnings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub result_warnings: Vec<String>,
+    /// The salt of a command. A result may quote outputs, so it can be erased with them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salt: Option<String>,
 }
 
 /// One line of a configuration diff.
@@ -305,6 +308,9 @@ pub struct AuditRecord {
     /// The node that saw it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<u32>,
+    /// By how many microseconds that node's clock was ahead of the master's, if that mattered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_offset_us: Option<i64>,
     /// How many such facts this record stands for.
     pub count: u64,
     /// [`FORMAT`].
@@ -333,6 +339,9 @@ pub struct EventRecord {
     pub after: Option<u64>,
     /// The node that told it.
     pub by: u32,
+    /// By how many microseconds that node's clock was ahead of the master's, if that mattered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_offset_us: Option<i64>,
     /// What happened, in one word: `master`, `stopped`, `silent`, ….
     pub event: String,
     /// [`FORMAT`].

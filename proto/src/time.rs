@@ -103,6 +103,11 @@ impl<'de> Deserialize<'de> for Time {
     }
 }
 
+/// Microseconds as whole seconds, rounded to the nearest.
+pub const fn rounded_s(microseconds: i64) -> i64 {
+    microseconds.saturating_add(500_000).div_euclid(1_000_000)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

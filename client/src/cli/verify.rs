@@ -41,7 +41,13 @@ impl Run for Verify {
             from => {
                 let head = &report.computed_head;
                 session.note(&format!("every link is computed from record {from} on; head {head}"));
+                if let older @ 1.. = from.saturating_sub(report.from) {
+                    session.note(&format!("of {older} older records only files can be checked"));
+                }
             }
+        }
+        if report.erased > 0 {
+            session.note(&format!("something was erased in {} job files", report.erased));
         }
         if !report.missing.is_empty() {
             let more = if report.pruned > report.missing.len() as u64 { ", …" } else { "" };
@@ -63,7 +69,7 @@ pub fn render(report: &FolderReport, screen: &Screen) -> String {
             "files": report.files, "pruned": report.pruned, "from": report.from,
             "to": report.to, "head": report.head, "problems": report.problem_count,
             "missing": report.missing, "computed_from": report.computed_from,
-            "computed_head": report.computed_head,
+            "computed_head": report.computed_head, "erased": report.erased,
             "first_problems": problems.collect::<Vec<_>>(),
         }));
     }

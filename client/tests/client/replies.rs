@@ -196,6 +196,7 @@ pub fn audit_summary() -> Value {
 pub fn folder_report() -> tiebeam::verify::FolderReport {
     tiebeam::verify::FolderReport {
         computed_from: 3,
+        erased: 0,
         computed_head: format!("sha256:{}", "cd".repeat(32)),
         lines: 120,
         files: 99,

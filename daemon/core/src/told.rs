@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use tiebeam_proto::record::AuditRecord;
 use tiebeam_proto::time::Time;
 
+/// Clocks that differ by less count as the same: messages take time.
+pub const CLOCK_SLACK_US: i64 = 2_000_000;
+
 /// Rows of one node's file, in the order of their numbers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Told {
@@ -17,12 +20,14 @@ pub struct Told {
     pub file: String,
     /// The rows.
     pub rows: Vec<Row>,
+    /// The node's clock when it sent the rows.
+    pub sent: Time,
 }
 
 /// Something that a node saw.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// One more than the row before.
+    /// Higher than that of the row before.
     pub number: u64,
     /// The last entry of the raft log that the node had applied by then.
     pub after: u64,

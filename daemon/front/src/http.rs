@@ -229,7 +229,10 @@ async fn call(
         _ => return challenge(&parts),
     };
     let class = message.class(shared);
-    if let Some(answer) = elsewhere(connection, &parts, class, "https") {
+    let alone = |(method, params): &(String, _)| shared.service.answers_alone(method, params);
+    if let Some(answer) = elsewhere(connection, &parts, class, "https")
+        && !message.single().is_some_and(alone)
+    {
         return answer;
     }
     let caller = match credentials {

@@ -61,13 +61,17 @@ impl Message {
 
     /// Whether it is one single call of a method that needs no login.
     pub fn is_login(&self) -> bool {
-        let call = match self {
+        self.single().is_some_and(|(method, _params)| is_login(method))
+    }
+
+    /// The call, if the message is exactly one.
+    pub fn single(&self) -> Option<&(String, Params)> {
+        match self {
             Message::Json(jsonrpc::Message::Single(member)) => member.call.as_ref().ok(),
             Message::Json(_) => None,
             Message::Xml(message) => message.as_ref().ok(),
             Message::Rest(message) => message.call(),
-        };
-        call.is_some_and(|(method, _params)| is_login(method))
+        }
     }
 
     /// Runs every call in it. The error code that all its answers have is returned beside the

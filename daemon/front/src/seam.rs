@@ -226,6 +226,10 @@ pub trait Service: Send + Sync + 'static {
     fn finds_master(&self) -> bool {
         false
     }
+    /// Whether this node takes the call by itself, because there is no master now.
+    fn answers_alone(&self, _method: &str, _params: &Params) -> bool {
+        false
+    }
     /// Every RPC method, without `system.*`, `rpc.discover`, `subscribe` of `/ws`. Asked once.
     fn methods(&self) -> Vec<&'static str>;
     /// Where a method runs.

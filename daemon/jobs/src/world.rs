@@ -168,6 +168,10 @@ pub trait World: Send + Sync {
     fn now(&self) -> Time;
     /// By how many microseconds the wall clock of this node is off, if it is suspect.
     fn clock_off_us(&self) -> Option<i64>;
+    /// The same, also where the clock is off by too little to be suspect.
+    fn clock_error_us(&self) -> i64 {
+        self.clock_off_us().unwrap_or(0)
+    }
     /// Hashes a password (argon2id), off the async threads.
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>>;
     /// Checks a hash that a migration brings; the error says what is accepted.

@@ -20,6 +20,8 @@ pub const SOURCES_MAX: usize = 100;
 pub const OPEN_MAX: usize = 1000;
 /// The time over which sources are counted, in milliseconds.
 const MINUTE_MS: u64 = 60_000;
+/// Stands for the sources that get no records of their own.
+const OTHER_SOURCES: &str = "other sources";
 /// Characters that are kept of a source or object.
 const TEXT_CHARS_MAX: usize = 64;
 
@@ -50,7 +52,17 @@ impl Fact {
 
 type Key = (Fact, String, Option<String>);
 
+/// What the node knows beside a fact.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Known {
+    /// The last applied entry, if the cluster takes the first fact of a kind at once.
+    pub after: Option<u64>,
+    /// Whether the name is a user's. A flood from elsewhere must not hide attempts on a user.
+    pub is_user: bool,
+}
+
 struct Open {
+    after: Option<u64>,
     since_ms: u64,
     time: Time,
     object: Option<String>,
@@ -64,13 +76,13 @@ pub struct Collection {
     /// Sources with records of their own in this minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
-    /// What got no record of its own: how many, and the time of the first.
-    rest: Option<(u64, Time)>,
+    /// What got no record of its own: how many, and time and applied entry of the first.
+    rest: Option<(u64, Time, Option<u64>)>,
 }
 
 impl Collection {
     /// Takes a fact. `object` is what was asked for; only the first one of a record is kept. With
-    /// `at_once` the first of its kind comes back as a record, and only what follows is counted.
+    /// `after` the first of its kind comes back as a record, and only what follows is counted.
     ///
     /// `now_ms` is monotonic, `time` is what the record shows. The source is an address, with or
     /// without port (a port would make each connection a source of its own), or `unix:…`.
@@ -81,32 +93,41 @@ impl Collection {
         source: &str,
         object: Option<&str>,
         (now_ms, time): (u64, Time),
-        at_once: bool,
+        Known { after, is_user }: Known,
     ) -> Option<AuditRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
-        let key = (fact, without_port(source), user);
+        let mut key = (fact, without_port(source), user);
+        if !self.open.contains_key(&key) && !self.admits(&key.1, now_ms) {
+            if !is_user {
+                let (count, ..) = self.rest.get_or_insert((0, time, after));
+                *count = count.saturating_add(1);
+                return None;
+            }
+            OTHER_SOURCES.clone_into(&mut key.1);
+        }
         if let Some(open) = self.open.get_mut(&key) {
             if open.count == 0 {
-                open.time = time;
+                (open.time, open.after) = (time, after);
             }
             open.count = open.count.saturating_add(1);
             return None;
         }
+        let open = Open { after, since_ms: now_ms, time, object: object.map(shortened), count: 1 };
+        let first = after.map(|_| record(&key, &open));
+        self.open.insert(key, Open { count: u64::from(first.is_none()), ..open });
+        first
+    }
+
+    /// Whether a source gets one more record of its own.
+    fn admits(&mut self, source: &str, now_ms: u64) -> bool {
         if now_ms.saturating_sub(self.minute_since_ms) >= MINUTE_MS {
             self.minute_since_ms = now_ms;
             self.sources.clear();
         }
-        let known = self.sources.contains(&key.1);
-        if self.open.len() >= OPEN_MAX || (!known && self.sources.len() >= SOURCES_MAX) {
-            let (count, first) = self.rest.unwrap_or((0, time));
-            self.rest = Some((count.saturating_add(1), first));
-            return None;
-        }
-        self.sources.insert(key.1.clone());
-        let open = Open { since_ms: now_ms, time, object: object.map(shortened), count: 1 };
-        let first = at_once.then(|| record(&key, &open));
-        self.open.insert(key, Open { count: u64::from(!at_once), ..open });
-        first
+        let has_room = self.sources.contains(source) || self.sources.len() < SOURCES_MAX;
+        let is_admitted = has_room && self.open.len() < OPEN_MAX;
+        self.sources.extend(is_admitted.then(|| source.to_owned()));
+        is_admitted
     }
 
     /// The records that are complete: their 10 s are over. The sum comes once a minute.
@@ -126,9 +147,10 @@ impl Collection {
         let repeated = complete.filter(|(_, open)| open.count > 0);
         let mut records: Vec<AuditRecord> =
             repeated.map(|(key, open)| record(&key, &open)).collect();
-        if let Some((count, time)) = self.rest.take_if(|_| with_rest) {
+        if let Some((count, time, after)) = self.rest.take_if(|_| with_rest) {
             let audit = "suppressed".to_owned();
-            let sum = AuditRecord { format: FORMAT, audit, count, time, ..AuditRecord::default() };
+            let sum =
+                AuditRecord { format: FORMAT, after, audit, count, time, ..AuditRecord::default() };
             records.push(sum);
         }
         records.sort_by_key(|record| record.time);
@@ -143,6 +165,7 @@ fn record((fact, source, user): &Key, open: &Open) -> AuditRecord {
         user: user.clone(),
         source: Some(source.clone()),
         object: open.object.clone(),
+        after: open.after,
         count: open.count,
         time: open.time,
         ..AuditRecord::default()
@@ -164,9 +187,11 @@ fn shortened(text: &str) -> String {
 mod tests {
     use super::*;
 
+    const AT_ONCE: Known = Known { after: Some(7), is_user: true };
+
     fn fail(collection: &mut Collection, user: &str, source: &str, now_ms: u64) {
         let time = Time(i64::try_from(now_ms).expect("small"));
-        collection.add(Fact::LoginFailed, user, source, None, (now_ms, time), false);
+        collection.add(Fact::LoginFailed, user, source, None, (now_ms, time), Known::default());
     }
 
     fn shown(records: &[AuditRecord]) -> Vec<(&str, Option<&str>, u64)> {
@@ -181,7 +206,7 @@ mod tests {
         }
         fail(&mut collection, "alice", "10.0.0.7:1", 600);
         let (object, at) = (Some("user_create"), (700, Time(700)));
-        collection.add(Fact::Denied, "admin", "10.0.0.7:1", object, at, false);
+        collection.add(Fact::Denied, "admin", "10.0.0.7:1", object, at, Known::default());
         assert!(collection.drain(9_999).is_empty());
         let records = collection.drain(10_000);
         assert_eq!(shown(&records), [("login_failed", Some("admin"), 500)]);
@@ -199,13 +224,13 @@ mod tests {
         let mut collection = Collection::default();
         let mut failed = |now_ms| {
             let at = (now_ms, Time(now_ms as i64));
-            collection.add(Fact::LoginFailed, "root", "10.0.0.7:1", None, at, true)
+            collection.add(Fact::LoginFailed, "root", "10.0.0.7:1", None, at, AT_ONCE)
         };
         assert_eq!(failed(5).map(|first| (first.count, first.time)), Some((1, Time(5))));
         assert!((6..42).all(|now_ms| failed(now_ms).is_none()));
         let rest = collection.drain(20_000);
         assert_eq!((rest.len(), rest[0].count, rest[0].time), (1, 36, Time(6)));
-        collection.add(Fact::Login, "root", "10.0.0.7:1", None, (20_000, Time(0)), true);
+        collection.add(Fact::Login, "root", "10.0.0.7:1", None, (20_000, Time(0)), AT_ONCE);
         assert!(collection.drain_all().is_empty(), "it was told");
     }
 

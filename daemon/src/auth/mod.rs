@@ -383,16 +383,18 @@ impl Authenticator {
     }
 
     fn keep(&self, records: Vec<AuditRecord>) {
-        if !records.is_empty() {
-            let after = self.users.applied().unwrap_or_default();
-            drop(self.notices.add(after, records.into_iter().map(told::Fact::Access).collect()));
+        for mut record in records {
+            // The row has the entry; a record for a cluster below feature level 3 must not.
+            let after = record.after.take().unwrap_or_default();
+            drop(self.notices.add(after, vec![told::Fact::Access(record)]));
         }
     }
 
     fn note(&self, fact: Fact, user: &str, source: &str, object: Option<&str>) {
         let collection = if fact == Fact::Login { &self.logins } else { &self.failures };
-        let (at, at_once) = ((self.now_ms(), wall_time()), self.users.applied().is_some());
-        let first = lock(collection).add(fact, user, source, object, at, at_once);
+        let (after, is_user) = (self.users.applied(), self.users.account(user).is_some());
+        let (at, known) = ((self.now_ms(), wall_time()), failures::Known { after, is_user });
+        let first = lock(collection).add(fact, user, source, object, at, known);
         self.keep(first.into_iter().collect());
     }
 

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tiebeam_core::State;
+use tiebeam_core::told::CLOCK_SLACK_US;
 
 /// A clock that differs by more is suspect.
 const SUSPECT_US: i64 = 60_000_000;
@@ -59,11 +60,28 @@ impl Clocks {
     /// With this node's wall clock at `wall_us`.
     fn suspects(&self, state: &State, wall_us: i64) -> Vec<Suspect> {
         let own_us = wall_us.saturating_sub(self.monotonic_us());
+        let stepped_us = own_us.saturating_sub(self.started_us);
+        suspects(state, self.own, &self.ahead_us(state, own_us), stepped_us)
+    }
+
+    /// By how many microseconds this node's clock is ahead of the true time, as far as anybody can
+    /// tell, also where that is too little to be suspect. A clock that was accepted is right.
+    pub fn error_us(&self, state: &State) -> i64 {
+        let is_accepted =
+            state.clocks.get(&self.own).is_some_and(|note| note.accepted_us.is_some());
+        let others = self.ahead_us(state, wall_now().0.saturating_sub(self.monotonic_us()));
+        let error = median(state, &others).map(i64::saturating_neg);
+        let error = error.filter(|us| !is_accepted && us.saturating_abs() > CLOCK_SLACK_US);
+        self.own_off_us(state).or(error).unwrap_or(0)
+    }
+
+    /// By how much each member's clock is ahead of this node's, which showed `own_us` at the start.
+    fn ahead_us(&self, state: &State, own_us: i64) -> BTreeMap<u32, i64> {
         let mut ahead_us = lock(&self.begun_us).clone();
         ahead_us.retain(|node, _| *node != self.own && state.members.contains_key(node));
         ahead_us.values_mut().for_each(|begun_us| *begun_us = begun_us.saturating_sub(own_us));
         ahead_us.insert(self.own, 0);
-        suspects(state, self.own, &ahead_us, own_us.saturating_sub(self.started_us))
+        ahead_us
     }
 
     /// Writes to the log what has changed of the warnings.
@@ -134,6 +152,15 @@ fn is_off(state: &State, node: u32, off_us: i64) -> bool {
     far(0) && accepted.is_none_or(far)
 }
 
+/// The median of the voters' clocks, if enough of them are known.
+fn median(state: &State, ahead_us: &BTreeMap<u32, i64>) -> Option<i64> {
+    let voters = state.voters().filter_map(|(node, _)| ahead_us.get(&node).copied());
+    let mut voters: Vec<i64> = voters.collect();
+    voters.sort_unstable();
+    // Of an even number the lower one: the two in the middle differ only if the halves do.
+    (voters.len() >= QUORUM).then(|| voters[(voters.len() - 1) / 2])
+}
+
 /// `ahead_us` has this node with 0.
 fn suspects(
     state: &State,
@@ -141,16 +168,11 @@ fn suspects(
     ahead_us: &BTreeMap<u32, i64>,
     stepped_us: i64,
 ) -> Vec<Suspect> {
-    let voters = state.voters().filter_map(|(node, _)| ahead_us.get(&node).copied());
-    let mut voters: Vec<i64> = voters.collect();
-    voters.sort_unstable();
-    if voters.len() < QUORUM {
+    let Some(median) = median(state, ahead_us) else {
         let text = format!("{OWN} stepped by {} s", stepped_us / 1_000_000);
         let own = Suspect { node: own, off_us: stepped_us, text };
         return Vec::from_iter(is_off(state, own.node, stepped_us).then_some(own));
-    }
-    // Of an even number the lower one: the two in the middle differ only if the halves do.
-    let median = voters.get((voters.len() - 1) / 2).copied().unwrap_or_default();
+    };
     let mut found = Vec::new();
     for (node, ahead) in ahead_us {
         let off_us = ahead.saturating_sub(median);

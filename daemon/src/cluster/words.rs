@@ -57,6 +57,12 @@ impl Heard {
         (at.elapsed() < lasts).then(|| words.clone())
     }
 
+    /// Forgets the words of members that were heard well after them: those run again.
+    pub fn forget_outlived(&self, silence: impl Fn(u64) -> Duration) {
+        let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        heard.retain(|member, (at, _)| at.elapsed() < KEPT_FOR.min(silence(*member) + STOPS_FOR));
+    }
+
     /// The members that could not go on; each is given once.
     pub fn take_failed(&self) -> Vec<(u64, Words)> {
         let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -60,11 +60,8 @@ fn archived(
         // Where a clock was set, older records have another time than they say.
         let mut newest_us = i64::MIN;
         for (_, seen) in step.iter().rev() {
-            if seen.is("clock_step") {
-                let step = seen.reason.as_deref().and_then(|step| step.parse::<i64>().ok());
-                off_us = off_us.saturating_sub(step.unwrap_or(0));
-            }
             newest_us = newest_us.max(seen.at().0.saturating_sub(off_us));
+            off_us = off_us.saturating_sub(seen.clock_step_us().unwrap_or(0));
         }
         let is_over = !step.is_empty() && newest_us < since.0.saturating_sub(MARGIN_US);
         found.extend(step.into_iter().rev().filter(|(_, seen)| !seen.is_look()));

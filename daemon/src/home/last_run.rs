@@ -1,7 +1,7 @@
 //! How the last run of this node ended: the file `last-run`.
 //!
 //! A run notes at its start that it runs, and on which boot of the machine; and at its end why it
-//! ends. Each minute it touches the file. So the next one knows whether its predecessor was
+//! ends. Every 5 s it touches the file. So the next one knows whether its predecessor was
 //! stopped, failed, was killed, or went down with the machine, and when it was last there.
 
 use std::fs::File;

@@ -7,6 +7,7 @@
 //! A thread of its own writes: a disk that hangs or is full delays nobody here. What is not on disk
 //! is in memory all the same, and is told.
 
+use super::clock::wall_now;
 use super::keys::cluster::random;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{File, OpenOptions};
@@ -22,7 +23,8 @@ use tokio::sync::{Notify, oneshot};
 
 /// The file below the data folder.
 const NAME: &str = "notices";
-/// Rows that wait: some megabytes. Later facts about access are counted.
+/// Rows that wait: some megabytes. Later facts about access are counted; events have as much room
+/// again.
 const ROWS_MAX: usize = 10_000;
 /// Rows that are told at once: what one entry of the log holds easily.
 const BATCH_MAX: usize = 1_000;
@@ -76,6 +78,10 @@ impl Notices {
         if waiting.file.is_empty() {
             let name = random::<8>().unwrap_or_default();
             (waiting.file, waiting.next) = (tiebeam_proto::canonical::hex(&name), 1);
+        } else {
+            // On a full disk the last run told rows that it could not write. No run makes a row
+            // each microsecond, so the clock is above their numbers.
+            waiting.next = waiting.next.max(wall_now().0.unsigned_abs());
         }
         let (writer, orders) = mpsc::channel();
         let failed = Arc::new(AtomicBool::new(false));
@@ -149,7 +155,12 @@ impl Notices {
             }
         }
         let rows: Vec<Row> = waiting.rows.iter().take(BATCH_MAX).cloned().collect();
-        (!rows.is_empty()).then(|| Told { node, file: waiting.file.clone(), rows })
+        (!rows.is_empty()).then(|| Told {
+            node,
+            file: waiting.file.clone(),
+            rows,
+            sent: wall_now(),
+        })
     }
 
     /// Lets go of the rows that State has.
@@ -191,7 +202,7 @@ impl Waiting {
     fn read(text: &str) -> Option<Waiting> {
         let mut lines = text.lines();
         let head: Head = serde_json::from_str(lines.next()?).ok()?;
-        let rows = lines.map_while(|line| serde_json::from_str::<Row>(line).ok());
+        let rows = lines.filter_map(|line| serde_json::from_str::<Row>(line).ok());
         let rows: VecDeque<Row> = rows.collect();
         let next = rows.back().map_or(head.next, |row| row.number + 1);
         Some(Waiting { file: head.file, next, rows, ..Waiting::default() })
@@ -211,6 +222,9 @@ impl Waiting {
             let none = AuditRecord { audit, format, time, ..AuditRecord::default() };
             let sum = self.counts.entry(fact.audit.clone()).or_insert(none);
             sum.count = sum.count.saturating_add(fact.count);
+            return None;
+        }
+        if self.rows.len() >= 2 * ROWS_MAX {
             return None;
         }
         let row = Row { number: self.next, after, fact };
@@ -274,7 +288,8 @@ fn put(path: &Path, file: &mut Option<File>, whole: Option<String>, text: &str) 
         return Ok(());
     }
     if file.is_none() {
-        *file = Some(OpenOptions::new().append(true).mode(0o600).open(path)?);
+        // A write that failed may have left half a line.
+        file.insert(OpenOptions::new().append(true).mode(0o600).open(path)?).write_all(b"\n")?;
     }
     let Some(file) = file else { return Ok(()) };
     file.write_all(text.as_bytes())?;
@@ -322,7 +337,7 @@ mod tests {
         again.forget(Some(&ToldMark { file: told.file.clone(), number: 2 }));
         assert_eq!(numbers(&again), [3]);
         again.add(9, vec![event("c")]).blocking_recv().unwrap();
-        assert_eq!(numbers(&again), [3, 4], "numbers go on");
+        assert!(matches!(numbers(&again)[..], [3, 1_000_000..]), "above any that were not written");
         let last = Notices::open(folder.path()).first(11, 9).unwrap();
         assert_eq!(last.file, told.file);
     }

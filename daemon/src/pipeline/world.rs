@@ -112,6 +112,10 @@ impl World for JobWorld {
         self.engine.cluster.clocks.own_off_us(&self.engine.board.state())
     }
 
+    fn clock_error_us(&self) -> i64 {
+        self.engine.cluster.clocks.error_us(&self.engine.board.state())
+    }
+
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
         let engine = self.engine.clone();
         Box::pin(async move {

@@ -162,7 +162,13 @@ fn seen(engine: &Engine, event: &str, reason: &str, text: String) -> Seen {
 fn tell_of_the_start(engine: &Arc<Engine>) {
     let (last, there) = last_run::begin(&engine.data);
     let there = there.map(|there| format!(", last there at {there}")).unwrap_or_default();
-    let text = format!("version {}, {}{there}", env!("CARGO_PKG_VERSION"), last.text());
+    // Versions before feature level 3 left no note.
+    let is_upgrade = engine.board.state().feature_level < tiebeam_core::level::RECORDED;
+    let how = match last {
+        last_run::LastRun::None if is_upgrade => "for the first time with this version".to_owned(),
+        _ => last.text(),
+    };
+    let text = format!("version {}, {how}{there}", env!("CARGO_PKG_VERSION"));
     tell::event(engine, seen(engine, "started", last.word(), text));
     let cluster = Arc::downgrade(&engine.cluster);
     crate::state::before_a_stop(move |why| {

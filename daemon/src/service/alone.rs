@@ -14,6 +14,15 @@ use tiebeamd_front::seam::Call;
 /// The job that is answered.
 const JOB: &str = "what_happened";
 
+/// Whether a call asks what happened.
+pub fn is_asked(method: &str, params: &Params) -> bool {
+    let name = match params {
+        Params::Positional(list) => list.first(),
+        Params::Named(map) => map.get("name"),
+    };
+    method == "job_exec" && name.is_some_and(|name| name == JOB)
+}
+
 /// The answer of this member to a call that found no master; `None` if it is another call, or
 /// another master's to answer.
 pub async fn answer(
@@ -22,10 +31,10 @@ pub async fn answer(
     method: &str,
     params: Params,
 ) -> Option<Result<Value, RpcError>> {
-    let arguments = Arguments::read("job_exec", &["job", "kwargs"], params).ok()?;
-    if method != "job_exec" || arguments.text(0).ok()? != JOB {
+    if !is_asked(method, &params) {
         return None;
     }
+    let arguments = Arguments::read("job_exec", &["name", "kwargs"], params).ok()?;
     let job = tiebeam_jobs::find(JOB)?;
     let user = call.caller.as_ref()?.user.clone();
     let state = engine.board.state();

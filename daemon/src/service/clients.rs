@@ -103,6 +103,10 @@ impl Service for Node {
         true
     }
 
+    fn answers_alone(&self, method: &str, params: &Params) -> bool {
+        crate::service::alone::is_asked(method, params) && self.place() == Place::NoMaster
+    }
+
     fn methods(&self) -> Vec<&'static str> {
         methods::METHODS.iter().map(|method| method.name).collect()
     }
@@ -154,8 +158,10 @@ impl Service for Node {
     ) -> BoxFuture<'static, Result<Value, RpcError>> {
         let engine = self.0.clone();
         let class = self.method_class(&method);
-        let passes =
-            self.forwards() || call.source == Source::Unix || call.facts.protocol == FACADE;
+        let passes = self.forwards()
+            || call.source == Source::Unix
+            || call.facts.protocol == FACADE
+            || self.answers_alone(&method, &params);
         Box::pin(async move {
             if class != MethodClass::Master || !passes {
                 return methods::run(engine, call, &method, params).await;

@@ -88,17 +88,24 @@ pub fn before_a_stop(tell: impl Fn(&str) + Send + Sync + 'static) {
     let _ = FAREWELL.set(Box::new(tell));
 }
 
+/// Notes why this node is about to stop. The first cause counts: the others follow from it.
+fn note_cause(why: String) -> &'static str {
+    static CAUSE: OnceLock<String> = OnceLock::new();
+    CAUSE.get_or_init(|| why)
+}
+
 /// Ends the process because this node cannot go on. The reason is the last line of its log.
 pub fn stop_the_node(what: &str, why: &dyn std::error::Error) -> ! {
     let why = report::chain(why);
     tracing::error!(why, "{what}: this node stops");
     // `eprintln!` panics where standard error cannot be written, and the process would go on.
     let _ = writeln!(std::io::stderr(), "tiebeamd: {what}: {why}: this node stops");
-    let why = format!("{what}: {why}");
-    last_run::note_failed(&why);
-    if let Some(tell) = FAREWELL.get() {
-        tell(&why);
-    }
+    static SAID: std::sync::Once = std::sync::Once::new();
+    SAID.call_once(|| {
+        let why = note_cause(format!("{what}: {why}"));
+        last_run::note_failed(why);
+        FAREWELL.get().into_iter().for_each(|tell| tell(why));
+    });
     std::process::exit(70);
 }
 

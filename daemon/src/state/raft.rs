@@ -187,6 +187,8 @@ pub struct RaftThread {
     metrics: Arc<Metrics>,
     /// The offer whose snapshot is being fetched.
     offer: Option<Offer>,
+    /// The term in which a leader last asked this node to take over.
+    handed_term: Option<u64>,
     /// What was fetched, while the node is told of the offer.
     fetched: Option<Box<State>>,
     /// Members that were offered a snapshot, when, and its index; 0 if there is to be another one.
@@ -223,6 +225,7 @@ impl RaftThread {
             prefix: Prefix::new(own, knobs.floor, knobs.snapshot),
             metrics: knobs.metrics,
             offer: None,
+            handed_term: None,
             fetched: None,
             offered: BTreeMap::new(),
         }
@@ -406,6 +409,9 @@ impl RaftThread {
 
     /// Hands a member's message to the node. Of an offer that it needs, the snapshot comes first.
     fn hear(&mut self, from: u64, bytes: Bytes) {
+        if bytes.starts_with(&[OFFER[0], MessageType::MsgTimeoutNow as u8]) {
+            self.handed_term = Some(self.node.status().role.term + 1);
+        }
         let Some(offer) = Offer::of(from, &bytes).filter(|offer| self.needs(offer)) else {
             return self.node.receive(Input::Message { from, bytes });
         };
@@ -490,7 +496,13 @@ impl RaftThread {
             }
             Output::Role(report) => {
                 let leads = report.role == replica::Role::Leader;
-                self.role.send_replace(Role { leads, term: report.term, leader: report.leader });
+                let was_handed = self.handed_term == Some(report.term);
+                self.role.send_replace(Role {
+                    leads,
+                    term: report.term,
+                    leader: report.leader,
+                    was_handed,
+                });
                 self.give_up_stalled();
             }
             Output::LogStalls(stalls) => {

@@ -11,6 +11,8 @@ pub struct Role {
     pub term: u64,
     /// The leader's raft id, if it knows one.
     pub leader: Option<u64>,
+    /// Whether the leader before asked this node to take over in this term.
+    pub was_handed: bool,
 }
 
 impl Role {

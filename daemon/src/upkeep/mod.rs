@@ -8,6 +8,7 @@ pub mod events;
 pub mod health;
 pub mod members;
 pub mod notices;
+mod office;
 pub mod outputs;
 pub mod publish;
 pub mod retention;

@@ -20,10 +20,13 @@ const APPLY_WAIT: Duration = Duration::from_secs(5);
 
 /// Keeps an event that this node sees now, and tells it soon.
 pub fn event(engine: &Engine, seen: Seen) {
-    let state = engine.board.state();
-    if state.feature_level >= level::RECORDED {
-        drop(engine.notices.add(state.applied, vec![Fact::Event(seen)]));
-    }
+    event_after(engine, engine.board.state().applied, seen);
+}
+
+/// The same for an event that came when this node had applied the entry `after`. Below feature
+/// level 3 events wait in the file.
+pub fn event_after(engine: &Engine, after: u64, seen: Seen) {
+    drop(engine.notices.add(after, vec![Fact::Event(seen)]));
 }
 
 /// Proposes what waits, until the node stops.
@@ -62,14 +65,14 @@ async fn tell(engine: &Engine) -> bool {
         }
         engine.notices.forget(state.told.get(&own));
         let Some(told) = engine.notices.first(own, state.applied) else { return true };
-        let last = told.rows.last().map_or(0, |row| row.number);
+        let (file, last) = (told.file.clone(), told.rows.last().map_or(0, |row| row.number));
         if !tell_master(engine, Body::Told(told)).await {
             return false;
         }
         let mut applied = engine.board.follow_applied();
         let has_it = |_: &u64| {
             let state = engine.board.state();
-            state.told.get(&own).is_some_and(|mark| mark.number >= last)
+            state.told.get(&own).is_some_and(|mark| mark.file == file && mark.number >= last)
         };
         if tokio::time::timeout(APPLY_WAIT, applied.wait_for(has_it)).await.is_err() {
             return false;

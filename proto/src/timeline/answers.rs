@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 /// Failures that an answer names.
 const NAMED: usize = 3;
 
+/// A node that was killed was last known to be there up to this much before.
+const LAST_THERE_US: i64 = 6_000_000;
+
 /// What went wrong, and how much happened.
 pub fn in_general(placed: &[Placed], rows: &[Row], names: &Names) -> Vec<String> {
     let all = outages(placed);
@@ -25,11 +28,11 @@ pub fn in_general(placed: &[Placed], rows: &[Row], names: &Names) -> Vec<String>
 /// The time in which no node was there, if there was one.
 fn all_off(outages: &[Outage], names: &Names) -> Option<String> {
     let last =
-        |node: &u32| outages.iter().rfind(|outage| outage.node == *node && outage.to.is_some());
+        |node: &u32| outages.iter().rfind(|outage| outage.node == *node && outage.has_started);
     let off: Vec<&Outage> = names.keys().map(last).collect::<Option<_>>()?;
     let from = off.iter().filter_map(|outage| outage.from).max()?;
     let to = off.iter().filter_map(|outage| outage.to).min()?;
-    (from < to).then(|| format!("All nodes were off from {from} to {to}."))
+    (to.0 - from.0 > LAST_THERE_US).then(|| format!("All nodes were off from {from} to {to}."))
 }
 
 /// Problems that were not solved.
@@ -57,7 +60,7 @@ fn many(count: u64, one: &str, more: &str) -> String {
 }
 
 /// How much of each kind there was, failures by who and from where.
-fn counts(rows: &[Row]) -> String {
+pub fn counts(rows: &[Row]) -> String {
     let of = |kind| rows.iter().filter(|row| row.kind == kind).map(|row| row.count).sum::<u64>();
     let mut parts = Vec::new();
     let mut add = |count: u64, one: &str, more: &str| {
@@ -69,7 +72,15 @@ fn counts(rows: &[Row]) -> String {
     add(of(RowKind::Change), "change", "changes");
     add(of(RowKind::Act), "act on nodes", "acts on nodes");
     parts.extend(failed_logins(rows));
-    if parts.is_empty() { "Nothing happened.".to_owned() } else { format!("{}.", parts.join(", ")) }
+    let unnamed: u64 =
+        rows.iter().filter(|row| row.what == "suppressed").map(|row| row.count).sum();
+    parts
+        .extend((unnamed > 0).then(|| format!("{unnamed} attempts from too many sources to name")));
+    match (parts.is_empty(), rows.is_empty()) {
+        (true, true) => "Nothing happened.".to_owned(),
+        (true, false) => "No job changed anything or failed.".to_owned(),
+        (false, _) => format!("{}.", parts.join(", ")),
+    }
 }
 
 fn failed_logins(rows: &[Row]) -> Vec<String> {
@@ -78,7 +89,7 @@ fn failed_logins(rows: &[Row]) -> Vec<String> {
         *failures.entry((&row.who, &row.text)).or_default() += row.count;
     }
     let mut failures: Vec<_> = failures.into_iter().collect();
-    failures.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    failures.sort_by_key(|((user, _), count)| (*user != "root", std::cmp::Reverse(*count)));
     let rest: u64 = failures.iter().skip(NAMED).map(|(_, count)| count).sum();
     let mut texts: Vec<String> = failures
         .iter()
@@ -98,7 +109,7 @@ fn failed_logins(rows: &[Row]) -> Vec<String> {
 pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
     let value = now.unwrap_or("nothing");
     let Some(last) = made.first() else {
-        return vec![format!("{path} is {value}, as far as the history goes back.")];
+        return vec![format!("{path} is {value} now; no change of it up to then was found.")];
     };
     let mut answer = format!("{value} since {}: {}.", last.at(), author(last));
     if let Some(change) = last.change.iter().find(|change| touches(change, path)) {
@@ -200,6 +211,9 @@ pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String>
         let done = rows::changes(&job.change);
         let done = if done.is_empty() { String::new() } else { format!(": {done}") };
         return vec![format!("{name} {id} went well at {}{done}.", job.at())];
+    }
+    if job.outcome.is_none() {
+        return vec![format!("{name} {id} has not ended; it was submitted at {}.", job.at())];
     }
     let failed = rows::failure(job, job.outcome, names);
     let Some(worked) = compared.worked else {

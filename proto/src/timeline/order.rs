@@ -2,10 +2,11 @@
 //!
 //! What went through the raft log stands in the log's order. What a node saw by itself stands where
 //! its clock says, but never before the last entry that it had applied by then, nor behind the one
-//! that told it. Where the master's clock was off, times are corrected, and say so.
+//! that told it. Where a clock was off, times are corrected, and say so.
 
 use super::Seen;
-use crate::time::Time;
+use crate::time::{Time, rounded_s};
+use std::collections::BTreeSet;
 
 /// Times may be wrong by so much without a word.
 const EXACT_US: i64 = 1_000_000;
@@ -22,35 +23,43 @@ pub struct Placed {
     /// By how many seconds the clock was ahead that it was told by; 0 if it was right.
     pub off_s: i64,
     /// The entry of the log that it stands at.
-    log: u64,
+    pub log: u64,
+}
+
+impl Placed {
+    fn correct(&mut self, off_us: i64) {
+        if off_us.abs() > EXACT_US {
+            (self.time, self.off_s) = (Time(self.time.0 - off_us), rounded_s(off_us));
+        }
+    }
+
+    /// Another time of this record's clock, corrected alike.
+    pub fn corrected(&self, time: Time) -> Time {
+        Time(time.0 + self.time.0 - self.seen.at().0)
+    }
 }
 
 /// Puts records, which come in the order of the chain, in the order in which they happened.
 /// `off_us` is by how much the master's clock is ahead now.
 pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     let (mut logged, mut told): (Vec<Placed>, Vec<Placed>) = (Vec::new(), Vec::new());
-    let mut newest = 0;
+    let (mut newest, mut stops) = (0, BTreeSet::new());
     for (index, seen) in records {
-        // A record of before has no entry: it stands where the chain has it. A clock that was set
-        // counts from the next entry on.
-        let is_step = seen.is("clock_step");
+        // Every member hears last words, so two masters may tell them.
+        if seen.is("stopped") && !stops.insert((seen.node, seen.time)) {
+            continue;
+        }
+        // A record from before feature level 3 has no entry: it stands where the chain has it.
+        let is_step = seen.clock_step_us().is_some();
         let log = if is_step { seen.after } else { seen.log.last() }.unwrap_or(newest);
         newest = newest.max(log);
-        let placed = Placed { index, time: seen.at(), off_s: 0, log, seen };
-        if placed.seen.after.is_some() && !is_step {
-            told.push(placed)
-        } else {
-            logged.push(placed)
-        }
+        let list = if seen.after.is_some() && !is_step { &mut told } else { &mut logged };
+        list.push(Placed { index, time: seen.at(), off_s: 0, log, seen });
     }
-    logged.sort_by_key(|one| (one.log, one.index));
-    correct(&mut logged, off_us);
-    let mut places: Vec<(usize, Placed)> = Vec::with_capacity(told.len());
-    for one in told {
-        let at = place(&logged, &one);
-        let near = at.checked_sub(1).and_then(|before| logged.get(before)).or(logged.get(at));
-        places.push((at, near.map_or(one.clone(), |near| beside(one, near))));
-    }
+    logged.sort_by_key(|one| (one.log, one.seen.is("clock_step"), one.index));
+    advance_steps(&mut logged);
+    let offsets = correct(&mut logged, off_us);
+    let mut places: Vec<_> = told.into_iter().map(|one| place(&logged, &offsets, one)).collect();
     places.sort_by_key(|(at, one)| (*at, one.time, one.index));
     let mut placed = Vec::with_capacity(logged.len() + places.len());
     let mut told = places.into_iter().peekable();
@@ -64,39 +73,55 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     placed
 }
 
-/// Before which of the logged records something stands that a node saw by itself.
-fn place(logged: &[Placed], one: &Placed) -> usize {
+/// A master notices a step of its clock a moment late. Moves each step before the records that
+/// have the new time already.
+fn advance_steps(logged: &mut [Placed]) {
+    for at in 0..logged.len() {
+        if logged[at].seen.clock_step_us().is_some() {
+            let noticed = logged[at].time.0;
+            let is_new = |one: &&Placed| (noticed - one.time.0).abs() < EXACT_US;
+            let first = at - logged[..at].iter().rev().take_while(is_new).count();
+            logged[at].log = logged[first].log;
+            logged[first..=at].rotate_right(1);
+        }
+    }
+}
+
+/// Corrects times by the later steps of the clock. Returns by how much the master's clock was ahead
+/// before each record, and behind the last one.
+fn correct(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
+    let mut offsets = vec![off_us; logged.len() + 1];
+    for (at, one) in logged.iter_mut().enumerate().rev() {
+        one.correct(off_us);
+        off_us = off_us.saturating_sub(one.seen.clock_step_us().unwrap_or(0));
+        offsets[at] = off_us;
+    }
+    offsets
+}
+
+/// Corrects the time of something that a node saw by itself, and finds the logged record that it
+/// stands before.
+fn place(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
     let after = one.seen.after.unwrap_or_default();
-    let begin = logged.partition_point(|other| other.log <= after);
-    let end = logged.partition_point(|other| other.log < one.log);
-    let later = |other: &Placed| other.time > one.time;
-    let found = logged.get(begin..end).and_then(|span| span.iter().position(later));
-    found.map_or(end.max(begin), |at| begin + at)
-}
-
-/// Corrects times by what the clock was set by later.
-fn correct(logged: &mut [Placed], mut off_us: i64) {
-    for one in logged.iter_mut().rev() {
-        if one.seen.is("clock_step") {
-            let step = one.seen.reason.as_deref().and_then(|step| step.parse::<i64>().ok());
-            off_us = off_us.saturating_sub(step.unwrap_or(0));
-            continue;
-        }
-        if off_us.abs() > EXACT_US {
-            (one.time, one.off_s) = (Time(one.time.0 - off_us), off_us / 1_000_000);
-        }
-    }
-}
-
-/// Something that the master saw itself has the time of the master's clock, as the record beside
-/// it: it is corrected if that brings the two nearer.
-fn beside(one: Placed, near: &Placed) -> Placed {
-    let corrected = one.time.0 - near.off_s * 1_000_000;
-    let is_nearer = (corrected - near.time.0).abs() < (one.time.0 - near.time.0).abs();
-    match near.off_s != 0 && is_nearer {
-        true => Placed { time: Time(corrected), off_s: near.off_s, ..one },
-        false => one,
-    }
+    // A step is no entry: it came somewhere behind the entry that it names.
+    let was_known =
+        |other: &Placed| other.log > 0 && !(other.log == after && other.seen.after.is_some());
+    let applied = logged.partition_point(|other| other.log <= after);
+    let begin = logged[..applied].iter().rposition(was_known).map_or(0, |at| at + 1);
+    let end = logged.partition_point(|other| other.log < one.log).max(begin);
+    let earliest = begin.checked_sub(1).map_or(i64::MIN, |at| logged[at].time.0 - EXACT_US);
+    let latest = logged.get(end).map_or(i64::MAX, |next| next.time.0 + EXACT_US);
+    // A clock may have been set between seeing and telling. The likeliest offset that fits counts.
+    let likely = match one.seen.clock_offset_us {
+        Some(own) => [offsets[end].saturating_add(own), offsets[begin], 0],
+        None => [offsets[begin], offsets[end], 0],
+    };
+    let time = one.time.0;
+    let fits = |off_us: &i64| (earliest..=latest).contains(&time.saturating_sub(*off_us));
+    let nearest = time.saturating_sub(likely[0]).min(latest).max(earliest);
+    one.correct(likely.into_iter().find(fits).unwrap_or(time - nearest));
+    let later = logged[begin..end].iter().position(|other| other.time > one.time);
+    (later.map_or(end, |at| begin + at), one)
 }
 
 #[cfg(test)]
@@ -135,6 +160,15 @@ mod tests {
         assert_eq!(with(event("x", (20, 40), 150)), ["a", "b", "x", "c"], "it knew b");
         assert_eq!(with(event("x", (5, 15), 900)), ["a", "x", "b", "c"], "it was told before b");
         assert_eq!(with(event("x", (30, 40), 1)), ["a", "b", "c", "x"]);
+    }
+
+    #[test]
+    fn a_job_between_a_step_and_its_notice_has_the_new_time() {
+        let mut step = event("clock_step", (2, 9), 60);
+        step["reason"] = json!((-41 * S).to_string());
+        let times = ordered(&[job("a", 1, 100), job("b", 2, 60), step]);
+        let expected = [("a", 59, 41), ("clock_step", 60, 0), ("b", 60, 0)];
+        assert_eq!(times, expected.map(|(word, time, off)| (word.to_owned(), time, off)));
     }
 
     #[test]

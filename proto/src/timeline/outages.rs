@@ -7,6 +7,9 @@ use crate::time::Time;
 /// What stands before the time at which a node was there that started anew.
 const LAST_THERE: &str = ", last there at ";
 
+/// A node that starts is heard before it tells of its start, but not this much before.
+const START_US: i64 = 3_000_000;
+
 /// A time in which a node was not there.
 #[derive(Clone, Debug, Default)]
 pub struct Outage {
@@ -22,6 +25,8 @@ pub struct Outage {
     pub is_meant: bool,
     /// Whether it started anew.
     pub has_started: bool,
+    /// Whether it was taken out of the cluster while it was away.
+    pub is_removed: bool,
     /// If it was the master: who is instead, and since when.
     pub heir: Option<(u32, Time)>,
 }
@@ -29,6 +34,7 @@ pub struct Outage {
 /// The outages in what happened, oldest first.
 pub fn outages(placed: &[Placed]) -> Vec<Outage> {
     let mut all: Vec<Outage> = Vec::new();
+    let mut last_election = None;
     for one in placed {
         let (seen, time) = (&one.seen, one.time);
         let (Some(event), Some(node)) = (seen.event.as_deref(), seen.node) else { continue };
@@ -40,10 +46,13 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
                 outage.why = seen.text.clone().filter(|_| reason != "stopped");
             }
             "silent" => {
-                let since = Time::parse(reason).unwrap_or(time);
+                let since = Time::parse(reason).map_or(time, |since| one.corrected(since));
                 open(&mut all, node, since);
             }
             "started" if reason != "first" => {
+                if let Some(outage) = last(&mut all, node).filter(|outage| !outage.has_started) {
+                    outage.to.take_if(|heard| time.0 - heard.0 < START_US);
+                }
                 let outage = open_or_new(&mut all, node);
                 (outage.to, outage.has_started) = (Some(time), true);
                 let text = seen.text.as_deref().unwrap_or_default();
@@ -53,15 +62,23 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
                 outage.why = outage.why.take().or(why);
                 outage.is_meant |= reason == "stopped";
             }
-            "back" => {
+            "back" => close(&mut all, node, time),
+            "removed" => {
                 if let Some(outage) = last(&mut all, node).filter(|outage| outage.to.is_none()) {
-                    outage.to = Some(time);
+                    (outage.to, outage.is_removed) = (Some(time), true);
                 }
             }
-            "master" if reason != "handed_over" => {
-                if let Some(before) = seen.other.filter(|before| *before != node) {
-                    open(&mut all, before, time).heir = Some((node, time));
+            "master" => {
+                close(&mut all, node, time);
+                if let Some(before) = seen.other.filter(|_| reason != "handed_over") {
+                    // A master that started again in its own office lost the office by that.
+                    let is_cause = |one: &&mut Outage| one.has_started && one.to > last_election;
+                    match last(&mut all, before).filter(is_cause) {
+                        Some(outage) => outage.heir = Some((node, time)),
+                        None => open(&mut all, before, time).heir = Some((node, time)),
+                    }
                 }
+                last_election = Some(time);
             }
             _ => {}
         }
@@ -71,6 +88,12 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
 
 fn last(all: &mut [Outage], node: u32) -> Option<&mut Outage> {
     all.iter_mut().rev().find(|outage| outage.node == node)
+}
+
+fn close(all: &mut [Outage], node: u32, time: Time) {
+    if let Some(outage) = last(all, node) {
+        outage.to.get_or_insert(time);
+    }
 }
 
 /// The node's outage that goes on, or a new one.
@@ -100,10 +123,13 @@ impl Outage {
                 (Some(_), _) => format!("{name} stopped at {from}{why}"),
                 (None, _) => format!("{name} is silent since {from}"),
             },
+            (Some(from), Some(to)) if self.is_removed => {
+                format!("{name} was away from {from} until its removal at {to}{why}")
+            }
             (Some(from), Some(to)) if self.is_meant => {
                 format!("{name} was stopped from {from} to {to}")
             }
-            (Some(from), Some(to)) if self.has_started => {
+            (Some(from), Some(to)) if self.has_started || self.why.is_some() => {
                 format!("{name} was away from {from} to {to}{why}")
             }
             (Some(from), Some(to)) => {

@@ -53,7 +53,9 @@ pub struct Row {
     /// How many alike ones this row stands for.
     #[serde(skip_serializing_if = "is_one")]
     pub count: u64,
-    /// The number of its record.
+    /// The entry of the raft log that holds its end; 0 before feature level 3.
+    pub log: u64,
+    /// The number of its record; 0 in the rows about a path.
     pub record: u64,
 }
 
@@ -68,7 +70,12 @@ fn is_one(number: &u64) -> bool {
 /// The rows of what happened, in its order. Looks that went well are none.
 pub fn rows(placed: &[Placed], names: &Names) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
-    for row in placed.iter().filter_map(|one| row(one, names)) {
+    let mut elections: Vec<(Time, u32)> = Vec::new();
+    for one in placed {
+        let Some(mut row) = row(one, names) else { continue };
+        elections
+            .extend(one.seen.node.filter(|_| one.seen.is("master")).map(|node| (one.time, node)));
+        row.text.extend(masters(one, &elections, names));
         let alike = |last: &&mut Row| {
             let folds = matches!(row.kind, RowKind::Access | RowKind::Event);
             folds && (&last.who, &last.what, &last.text) == (&row.who, &row.what, &row.text)
@@ -79,6 +86,16 @@ pub fn rows(placed: &[Placed], names: &Names) -> Vec<Row> {
         }
     }
     rows
+}
+
+/// The masters of a job that had more than one.
+fn masters(job: &Placed, elections: &[(Time, u32)], names: &Names) -> Option<String> {
+    let submitted = job.corrected(job.seen.stages.submitted?);
+    let later = elections.iter().filter(|(time, _)| *time > submitted).map(|(_, node)| *node);
+    let mut all: Vec<u32> = [job.seen.scheduling.master].into_iter().chain(later).collect();
+    all.dedup();
+    let all: Vec<String> = all.into_iter().map(|node| name_of(names, node)).collect();
+    (all.len() > 1).then(|| format!(" (masters: {})", all.join(", then ")))
 }
 
 fn row(placed: &Placed, names: &Names) -> Option<Row> {
@@ -93,6 +110,7 @@ fn row(placed: &Placed, names: &Names) -> Option<Row> {
         job: seen.job.clone().or_else(|| seen.addendum.clone()),
         reason: seen.job.as_ref().and(seen.reason.clone()),
         count: seen.count.max(1),
+        log: placed.log,
         record: placed.index,
     };
     if let Some(event) = &seen.event {
@@ -139,7 +157,7 @@ fn named(text: &str, names: &Names) -> String {
 }
 
 fn late(seen: &Seen) -> String {
-    let ended = seen.commands.first();
+    let ended = seen.command.as_ref();
     let known = ended.map(|command| format!("{} ended: {}", command.name, command.result));
     known.unwrap_or_else(|| "something became known of it later".to_owned())
 }
@@ -163,6 +181,7 @@ fn done(seen: &Seen, names: &Names) -> String {
     let mut nodes: Vec<u32> = seen.commands.iter().map(|command| command.node).collect();
     nodes.sort_unstable();
     nodes.dedup();
+    nodes.retain(|node| seen.commands_on(*node).next().is_some());
     let nodes: Vec<String> = nodes.into_iter().map(|node| name_of(names, node)).collect();
     let place = if nodes.is_empty() { String::new() } else { format!(" on {}", nodes.join(", ")) };
     format!("{}{place}", parts.collect::<Vec<_>>().join(", ")).trim_start().to_owned()

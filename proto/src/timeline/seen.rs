@@ -60,6 +60,10 @@ pub struct Seen {
     pub by: Option<u32>,
     /// What that node had applied by then.
     pub after: Option<u64>,
+    /// By how much that node's clock was ahead of the master's.
+    pub clock_offset_us: Option<i64>,
+    /// Of late evidence: how the command ended.
+    pub command: Option<SeenCommand>,
     /// When, for what is no job.
     pub time: Time,
 }
@@ -152,6 +156,11 @@ impl Seen {
     /// Whether it is this event.
     pub fn is(&self, event: &str) -> bool {
         self.event.as_deref() == Some(event)
+    }
+
+    /// By how many microseconds the master's clock was set ahead, if this record tells that.
+    pub fn clock_step_us(&self) -> Option<i64> {
+        self.reason.as_deref().filter(|_| self.is("clock_step"))?.parse().ok()
     }
 
     /// The commands that ran on a node. The change of the configuration itself stands among them,

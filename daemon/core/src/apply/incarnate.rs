@@ -96,10 +96,12 @@ impl State {
         let mut entry = self.begin(self.applied + 1, new.term, header);
         if let Some((index, previous)) = new.floor {
             (self.chain.floor_index, self.chain.floor_previous) = (index, previous);
+            self.chain.cut_proof(index, None);
         }
         self.lose_dropped(&mut entry, new);
         self.end_live_jobs(&mut entry, new);
         let mut job = self.incarnation_job(new);
+        entry.note_in(&mut job);
         job.record_mut().change = diff::between(&self.config, &config, &Path::root()).into();
         job.record_mut().result.result_revision = Some(revision);
         (self.config, self.revision) = (config, revision);
@@ -182,6 +184,7 @@ impl State {
             job.advance(Move::Refuse, time).expect("a waiting job can be refused");
             let why = "it waited when the backup was made that was restored now";
             job.end(Outcome::Cancelled, Some(why.to_owned()));
+            entry.note_in(&mut job);
             self.archive_job(entry, job.record);
         }
         for job in self.running.clone() {

@@ -164,8 +164,12 @@ impl State {
     }
 
     /// Archives a job that has reached its last stage. The job must have left `jobs` already.
-    fn archive_job(&mut self, entry: &mut Entry, record: Arc<JobRecord>) -> Arc<JobRecord> {
+    fn archive_job(&mut self, entry: &mut Entry, mut record: Arc<JobRecord>) -> Arc<JobRecord> {
         assert!(record.outcome.is_some(), "only a job that ended is archived");
+        // Commands have salts from feature level 3 on.
+        if let Some(salt) = record.commands.iter().find_map(|command| command.salt.clone()) {
+            Arc::make_mut(&mut record).result.salt = Some(salt);
+        }
         self.archive(entry, &*record, Some(record.clone()));
         if record.kind == Kind::Read {
             self.chain.reads += 1;

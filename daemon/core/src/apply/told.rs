@@ -3,12 +3,12 @@
 use super::Entry;
 use crate::effect::Answer;
 use crate::state::State;
-use crate::told::{Fact, Row, Seen, Told, ToldMark};
+use crate::told::{CLOCK_SLACK_US, Fact, Row, Seen, Told, ToldMark};
 use tiebeam_proto::record::{AuditRecord, EventRecord, FORMAT};
 
 impl State {
     pub(super) fn apply_told(&mut self, entry: &mut Entry, told: &Told) -> Answer {
-        if !self.members.contains_key(&told.node) {
+        if !self.records_all() || !self.members.contains_key(&told.node) {
             return Answer::Done;
         }
         let known = self.told.get(&told.node).filter(|mark| mark.file == told.file);
@@ -16,24 +16,31 @@ impl State {
         for row in &told.rows {
             if row.number > number {
                 number = row.number;
-                self.archive_row(entry, told.node, row);
+                self.archive_row(entry, told, row);
             }
         }
         self.told.insert(told.node, ToldMark { file: told.file.clone(), number });
         Answer::Done
     }
 
-    fn archive_row(&mut self, entry: &mut Entry, by: u32, row: &Row) {
-        let after = Some(row.after);
+    fn archive_row(&mut self, entry: &mut Entry, told: &Told, row: &Row) {
+        let (by, after) = (told.node, Some(row.after));
+        let ahead_us = told.sent.0.saturating_sub(entry.header.wall.0);
+        let clock_offset_us = Some(ahead_us).filter(|us| us.saturating_abs() > CLOCK_SLACK_US);
         match &row.fact {
             Fact::Access(fact) => {
                 let (by, log) = (Some(by), Some(entry.index));
-                self.archive(entry, &AuditRecord { after, by, log, ..fact.clone() }, None);
+                self.archive(
+                    entry,
+                    &AuditRecord { after, by, clock_offset_us, log, ..fact.clone() },
+                    None,
+                );
             }
             Fact::Event(Seen { event, node, other, reason, text, time }) => {
                 let event = EventRecord {
                     after,
                     by,
+                    clock_offset_us,
                     event: event.clone(),
                     format: FORMAT,
                     log: entry.index,
@@ -63,7 +70,7 @@ mod tests {
             fact: Fact::Event(Seen { event: format!("e{number}"), ..Seen::default() }),
         };
         let rows = numbers.iter().map(row).collect();
-        Body::Told(Told { node: 11, file: file.into(), rows })
+        Body::Told(Told { node: 11, file: file.into(), rows, sent: Default::default() })
     }
 
     #[test]

@@ -16,8 +16,7 @@ use tiebeam_proto::{RpcError, canonical};
 const DEFAULT_US: i64 = 3_600_000_000;
 /// Rows that are given if nobody says.
 const LIMIT: usize = 200;
-/// Changes of a path that are looked for, and revisions that are looked through for them.
-const MADE: usize = 20;
+/// Revisions that are looked through for the changes of a path.
 const SCAN_MAX: usize = 20_000;
 const PAGE: usize = 200;
 
@@ -27,7 +26,7 @@ pub(crate) static JOB: Job = Job {
         group: "history",
         summary: "Tell what happened, the answer first, then everything in order",
         description: "Returns `{answers, rows, left_out, from, to}`. A row is `{time, kind, who, \
-                      what, text, job, reason, count, record}`; looks that went well are left out. \
+                      what, text, job, reason, count, log, record}`; successful looks are left out. \
                       `about` is a path (`app/web`), a node, a user or a job's id; if a name is \
                       several of them, write `user:eve`, `node:n12` or `path:app`. Without `since` \
                       it looks back an hour, and for a path as far as the history goes. `off_s` \
@@ -71,8 +70,9 @@ enum About {
 }
 
 impl About {
-    fn read(state: &State, names: &Names, text: Option<&str>) -> Result<About, JobError> {
-        let Some(text) = text else { return Ok(About::Everything) };
+    fn read(run: &Run, names: &Names) -> Result<About, JobError> {
+        let Some(text) = run.text("about") else { return Ok(About::Everything) };
+        let state = run.state();
         let node = |name: &str| {
             let named = names.iter().find(|(_, own)| *own == name).map(|(node, _)| *node);
             named.or_else(|| name.parse().ok())
@@ -91,7 +91,9 @@ impl About {
         if tiebeam_core::job::parse_job_id(text).is_some() {
             return Ok(About::Job(text.to_owned()));
         }
-        let is_user = state.credential_revision(text).is_some();
+        // Whether another user exists is nobody's business who sees only their own jobs.
+        let may_know = text == run.caller() || state.sees_every_job(run.caller());
+        let is_user = may_know && state.credential_revision(text).is_some();
         let known_node = node(text).filter(|node| names.contains_key(node));
         let known_path =
             path(text).filter(|at| text.contains('/') || state.config.get(at).is_some());
@@ -125,16 +127,12 @@ struct Story {
 
 impl Story {
     async fn read(run: &Run, names: &Names, since: Time, until: Time) -> Result<Story, JobError> {
-        let off_us = run.world().clock_off_us().unwrap_or(0);
-        let records = run.world().records(since, off_us).await?;
-        let (state, caller) = (run.state(), run.caller().to_owned());
-        let sees_all = state.sees_every_job(&caller);
-        let may_see = |seen: &Seen| {
-            sees_all || seen.job.is_some() && seen.user.as_deref() == Some(caller.as_str())
-        };
-        let records = records.into_iter().filter(|(_, seen)| may_see(seen)).collect();
-        let mut placed = in_order(records, off_us);
-        placed.retain(|one| one.time >= since && one.time <= until);
+        let off_us = run.world().clock_error_us();
+        let mut placed = in_order(run.world().records(since, off_us).await?, off_us);
+        let sees_all = run.state().sees_every_job(run.caller());
+        placed.retain(|one| {
+            (since..=until).contains(&one.time) && (sees_all || sees(run, &one.seen))
+        });
         let rows = rows(&placed, names);
         Ok(Story { placed, rows })
     }
@@ -143,13 +141,16 @@ impl Story {
 async fn what_happened(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     // The clock of this node may be off.
-    let now = Time(run.world().now().0 - run.world().clock_off_us().unwrap_or(0));
+    let now = Time(run.world().now().0 - run.world().clock_error_us());
     let names = names(&state);
     let time = |name: &str| run.text(name).and_then(Time::parse);
-    let until = time("until").unwrap_or(now);
+    // The clock of another node may be a little ahead.
+    let (to, until) = (time("until").unwrap_or(now), time("until").unwrap_or(Time(i64::MAX)));
     let since = time("since");
-    let from = since.unwrap_or(Time(until.0 - DEFAULT_US));
-    let (answers, rows, from) = match About::read(&state, &names, run.text("about"))? {
+    let from = since.unwrap_or(Time(to.0 - DEFAULT_US));
+    let about = About::read(&run, &names)?;
+    let is_partial = !state.sees_every_job(run.caller()) && !matches!(about, About::Job(_));
+    let (mut answers, rows, from) = match about {
         About::Everything => {
             let story = Story::read(&run, &names, from, until).await?;
             (answers::in_general(&story.placed, &story.rows, &names), story.rows, from)
@@ -173,14 +174,17 @@ async fn what_happened(run: Run) -> Result<Value, JobError> {
         }
         About::Job(id) => of_job(&run, &names, &id).await?,
     };
-    let limit = run.int("limit").and_then(|n| usize::try_from(n).ok()).unwrap_or(LIMIT);
-    let left_out = rows.len().saturating_sub(limit);
+    if is_partial {
+        // Any other answer would draw conclusions from what the caller does not see.
+        answers = vec![format!("You see only your own jobs. {}", answers::counts(&rows))];
+    }
+    let left_out = rows.len().saturating_sub(limit(&run));
     Ok(json!({
         "answers": answers,
         "rows": rows.iter().skip(left_out).collect::<Vec<_>>(),
         "left_out": left_out,
         "from": from,
-        "to": until,
+        "to": to,
     }))
 }
 
@@ -193,31 +197,36 @@ fn is_of(one: &Placed, node: u32) -> bool {
 }
 
 fn sees(run: &Run, seen: &Seen) -> bool {
-    run.state().sees_every_job(run.caller()) || seen.user.as_deref() == Some(run.caller())
+    run.state().sees_every_job(run.caller())
+        || seen.job.is_some() && seen.user.as_deref() == Some(run.caller())
 }
 
-/// The jobs that changed a path, the newest first.
-fn made(run: &Run, path: &str, since: Option<Time>, until: Time) -> Result<Vec<Seen>, JobError> {
-    let (mut found, mut below, mut scanned) = (Vec::new(), None, 0);
-    loop {
+fn limit(run: &Run) -> usize {
+    run.int("limit").and_then(|number| usize::try_from(number).ok()).unwrap_or(LIMIT)
+}
+
+/// The jobs that changed a path up to a time, the newest first: two for the answer, and one more
+/// than the rows need.
+fn made(run: &Run, path: &Path, since: Option<Time>, until: Time) -> Result<Vec<Seen>, JobError> {
+    let mut below = run.state().config.revision_at(path).map(|last| last + 1);
+    let mut found = Vec::new();
+    for _ in 0..SCAN_MAX / PAGE {
         let page = run.world().revisions(below, PAGE)?;
-        scanned += page.len();
         for record in &page {
             below = record.result.result_revision;
-            let seen = Seen::read(&canonical::of_sorted(&**record));
-            let in_time = since.is_none_or(|since| seen.at() >= since) && seen.at() <= until;
-            if in_time && seen.change.iter().any(|change| touches(change, path)) {
-                found.push(seen);
+            let ended = record.stages.finished;
+            if ended <= Some(until) && record.change.iter().any(|one| touches(one, path.as_str())) {
+                found.push(Seen::read(&canonical::of_sorted(&**record)));
             }
-            if found.len() >= MADE {
+            if found.len() >= 2 && (found.len() > limit(run) || ended < since) {
                 return Ok(found);
             }
         }
-        let is_over = page.last().is_some_and(|last| last.stages.finished < since);
-        if page.is_empty() || scanned >= SCAN_MAX || is_over {
-            return Ok(found);
+        if page.is_empty() {
+            break;
         }
     }
+    Ok(found)
 }
 
 fn of_path(
@@ -227,15 +236,16 @@ fn of_path(
     since: Option<Time>,
     until: Time,
 ) -> Result<(Vec<String>, Vec<Row>), JobError> {
-    // Who may not see all jobs may not see what others configured either.
-    let state = run.state();
-    let value = Some(state.config.value(path)).filter(|_| state.sees_every_job(run.caller()));
-    let value = value.flatten().map(|value| shown(&value));
-    let made = made(run, path.as_str(), since, until)?;
-    let visible: Vec<&Seen> = made.iter().filter(|seen| sees(run, seen)).collect();
-    let answers = answers::of_path(path.as_str(), value.as_deref(), &visible);
-    let records = visible.into_iter().rev().cloned();
-    Ok((answers, rows(&in_order((0..).zip(records).collect(), 0), names)))
+    let made = made(run, path, since, until)?;
+    let then = made.first().and_then(|last| last.result.result_revision);
+    let config = match then.filter(|_| run.param("until").is_some()) {
+        Some(revision) => run.world().tree_at(revision)?,
+        None => run.state().config.clone(),
+    };
+    let value = config.value(path).map(|value| shown(&value));
+    let answers = answers::of_path(path.as_str(), value.as_deref(), &Vec::from_iter(&made));
+    let listed = made.into_iter().rev().filter(|seen| sees(run, seen) && Some(seen.at()) >= since);
+    Ok((answers, rows(&in_order(listed.map(|seen| (0, seen)).collect(), 0), names)))
 }
 
 async fn of_job(
@@ -255,7 +265,7 @@ async fn of_job(
     let uses = |seen: &&Placed| {
         let path = |lock: &String| lock.split_once(' ').map(|(_, path)| path.to_owned());
         let locks: Vec<String> = job.scheduling.locks.iter().filter_map(path).collect();
-        seen.seen.job.as_deref() != Some(id)
+        ![Some(&job), worked.as_ref()].into_iter().flatten().any(|run| run.job == seen.seen.job)
             && seen.seen.change.iter().any(|change| locks.iter().any(|at| touches(change, at)))
     };
     let nodes: BTreeSet<u32> = job.commands.iter().map(|command| command.node).collect();

@@ -463,7 +463,7 @@ async fn until_facts_are_old(engine: &Engine) {
 }
 
 /// What a member knows of itself.
-async fn facts_of(cluster: &Cluster, member: u64) -> Result<Value, RemoteError> {
+pub(crate) async fn facts_of(cluster: &Cluster, member: u64) -> Result<Value, RemoteError> {
     let body = cluster.ask(member, ask::get("/facts".to_owned()), ask::ANSWER_WAIT).await?;
     Ok(serde_json::from_slice(&body).unwrap_or_default())
 }

@@ -174,32 +174,31 @@ impl Folder {
             || self.days.len() > self.limits.days
     }
 
-    /// Removes the oldest files until the bounds hold; gives how many.
-    pub(super) fn prune(&mut self) -> io::Result<u64> {
+    /// Removes the oldest files until the bounds hold; gives how many. `announce` hears of files
+    /// before they go.
+    pub(super) fn prune(
+        &mut self,
+        mut announce: impl FnMut(&[PathBuf]) -> io::Result<()>,
+    ) -> io::Result<u64> {
         let mut removed = 0;
         while let Some(day) = self.days.keys().next().cloned().filter(|_| self.exceeds()) {
-            let mut names: Vec<_> = fs::read_dir(&day)?
-                .filter_map(|entry| {
-                    let name = entry.ok()?.file_name();
-                    Some((job_of(name.to_str()?)?, name))
-                })
-                .collect();
-            names.sort_by_key(|(id, _)| (id.sequence, id.node));
-            if names.is_empty() {
+            let (files, counted) = (files_of(&day)?, (self.days.clone(), self.total));
+            if files.is_empty() {
                 // Somebody else removed them.
                 let gone = self.days.get(&day).copied().unwrap_or_default();
                 self.count(&day, -(gone.files as isize), -(gone.bytes as i64));
             }
-            for (_, name) in names {
+            let mut going = Vec::new();
+            for path in files {
                 if !self.exceeds() || !self.days.contains_key(&day) {
                     break;
                 }
-                let path = day.join(name);
-                let bytes = fs::symlink_metadata(&path)?.len();
-                fs::remove_file(&path)?;
-                self.count(&day, -1, -(bytes as i64));
-                removed += 1;
+                self.count(&day, -1, -(fs::symlink_metadata(&path)?.len() as i64));
+                going.push(path);
             }
+            announce(&going).inspect_err(|_| (self.days, self.total) = counted)?;
+            going.iter().try_for_each(fs::remove_file)?;
+            removed += going.len() as u64;
         }
         Ok(removed)
     }
@@ -209,6 +208,15 @@ impl Folder {
             || self.total.bytes > self.limits.bytes
             || self.days.len() > self.limits.days
     }
+}
+
+/// The job files of a day, the oldest job first.
+pub(super) fn files_of(day: &Path) -> io::Result<Vec<PathBuf>> {
+    let files = fs::read_dir(day)?.flatten().filter_map(|entry| {
+        let id = job_of(entry.file_name().to_str()?)?;
+        Some(((id.sequence, id.node), entry.path()))
+    });
+    Ok(BTreeMap::from_iter(files).into_values().collect())
 }
 
 /// The job whose file has this name.

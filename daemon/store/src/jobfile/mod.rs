@@ -6,6 +6,7 @@
 //! deleted here is rendered again, what is edited here is found by the check. Nobody who waits
 //! for a job waits for a file.
 
+mod bounds;
 mod folder;
 mod lines;
 mod projection;

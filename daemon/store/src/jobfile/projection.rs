@@ -17,7 +17,8 @@
 //! When records of reads are pruned their files go, too; their lines stay. Records leave the
 //! history only after that: the line of one that is gone could not name its job any more.
 
-use super::folder::{Folder, Limits, days, remove_day};
+use super::bounds::BoundsFile;
+use super::folder::{Folder, Limits, days, files_of, remove_day};
 use super::lines::{Lines, days_to};
 use super::render;
 use crate::history::{Facts, History, HistoryError, HistoryHandle, JobId, Linked, Subject};
@@ -200,6 +201,7 @@ struct Worker<'a> {
     start: Start,
     metrics: &'a Metrics,
     folder: Folder,
+    bounds: BoundsFile,
     lines: Lines,
     due: Due,
     /// The newest record that was looked at.
@@ -275,6 +277,7 @@ impl<'a> Worker<'a> {
             start.handle.release_to(lines.upto.min(without_reads));
         }
         Ok(Worker {
+            bounds: BoundsFile::open(&start.folder, known),
             start,
             metrics,
             folder,
@@ -302,13 +305,17 @@ impl<'a> Worker<'a> {
             let dropped = self.due.add(self.known + 1, newest, self.start.limits.files as u64);
             self.metrics.skipped.fetch_add(dropped, Relaxed);
             self.known = newest;
+            if dropped > 0 {
+                self.bounds.give_up(self.due.below(newest));
+            }
         }
         self.count();
         self.metrics.seen.store(newest, Relaxed);
         let done = self
             .write_lines()
             .and_then(|()| self.write_files())
-            .and_then(|()| self.remove_pruned());
+            .and_then(|()| self.remove_pruned())
+            .and_then(|()| self.write_bounds());
         self.count();
         if let Err(error) = done.and_then(|()| self.sync()) {
             return self.failed(&error);
@@ -344,7 +351,12 @@ impl<'a> Worker<'a> {
         } else {
             days_to(&self.start.folder, cut)?
         };
-        gone.iter().try_for_each(|day| remove_day(day))?;
+        self.bounds.give_up(cut);
+        for day in &gone {
+            // A job that was submitted on that day may have ended after the cut.
+            self.bounds.give_up_files(&files_of(day)?)?;
+            remove_day(day)?;
+        }
         if !gone.is_empty() {
             self.folder = Folder::open(&self.start.folder, self.start.limits)?;
         }
@@ -353,6 +365,19 @@ impl<'a> Worker<'a> {
         self.lines.upto = self.lines.upto.max(cut);
         self.without_reads = self.without_reads.max(cut);
         Ok(())
+    }
+
+    /// Bounds begin with the second chain: until then a version that knows none may run here again.
+    fn write_bounds(&mut self) -> io::Result<()> {
+        let first_proven = self.start.history.proof().0;
+        if first_proven == 0 {
+            return Ok(());
+        }
+        self.bounds.give_up(first_proven - 1);
+        self.bounds.now.files_to = self.due.below(self.known);
+        self.bounds.now.reads_from =
+            self.bounds.now.reads_from.max(self.start.history.reads_below());
+        self.bounds.write()
     }
 
     fn count(&self) {
@@ -406,6 +431,7 @@ impl<'a> Worker<'a> {
         if self.without_reads >= to {
             return Ok(());
         }
+        self.write_bounds()?;
         let (links, to) = self.links(self.without_reads + 1, to)?;
         let mut removed = 0;
         for facts in links.iter().map(Linked::facts).filter(Facts::is_read) {
@@ -431,6 +457,7 @@ impl<'a> Worker<'a> {
             self.attempts = if written.is_err() { self.attempts + 1 } else { 0 };
             if self.attempts >= ATTEMPTS {
                 self.attempts = 0;
+                self.bounds.give_up(index);
                 self.metrics.skipped.fetch_add(1, Relaxed);
             } else if written.is_err() {
                 self.due.ranges.push_back((index, index));
@@ -438,7 +465,7 @@ impl<'a> Worker<'a> {
             written?;
         }
         if self.folder.is_over() {
-            let removed = self.folder.prune()?;
+            let removed = self.folder.prune(|files| self.bounds.give_up_files(files))?;
             self.metrics.pruned.fetch_add(removed, Relaxed);
         }
         Ok(())
@@ -588,6 +615,7 @@ mod tests {
     fn the_newest_are_kept_and_the_chain_is_whole() {
         let scratch = Scratch::new();
         let (mut maker, thread) = (Maker::new(), open(&scratch));
+        thread.handle.set_proof(1, chain::GENESIS);
         maker.jobs(300).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(&scratch, &thread, limits(100));
         settle(&projection, &thread);
@@ -600,6 +628,8 @@ mod tests {
         assert!(report.files <= 101 && report.pruned >= 259, "{report:?}");
         let day = projection_folder(&thread).join("2026/11/20");
         assert!(day.join("11.360.yaml").exists() && !day.join("11.250.yaml").exists());
+        std::fs::remove_file(day.join("11.262.yaml")).unwrap();
+        assert_eq!(verify_folder(&projection_folder(&thread)).unwrap().problem_count, 1);
         thread.stop().unwrap();
     }
 
@@ -646,6 +676,8 @@ mod tests {
         let forged = verify_folder(&folder).unwrap();
         let what = forged.problems[0].to_string();
         assert!(what.contains("11.60.yaml: the second chain has another record"), "{what}");
+        let what = forged.problems[1].to_string();
+        assert!(what.contains("the file of job 11.61 was removed"), "{what}");
         thread.stop().unwrap();
     }
 
