@@ -517,6 +517,7 @@ mod tests {
             note: text(),
         });
         assert_sorted(&AuditRecord {
+            clock_offset_us: Some(1),
             format: FORMAT,
             audit: "login".into(),
             after: Some(1),

@@ -2,6 +2,8 @@
 //! for good, a backup under load and its restore into three new nodes.
 
 use super::draining::eventually;
+use super::evidence::verify;
+use super::incidents::{happened, id_of};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -104,6 +106,25 @@ fn a_quorum_that_is_lost_for_good_is_left_behind() {
     assert_eq!(set(&survivor, "app/n", 101), GAP + 3, "node_add was a revision, too");
 }
 
+/// The restore stands between the changes of both, and every member's second chain goes through it.
+fn tells_two_incarnations_apart(restored: &TestCluster) {
+    let id = id_of(&restored.exec("config_set", json!({"path": "app/n", "value": 200})));
+    happened(restored, json!({"limit": 1000})).has(&[
+        &["admin", "config_set", "app/n: 8 → 9"],
+        &["root", "cluster_restore"],
+        &["n31", "started"],
+        &["n33", "joined"],
+        &["admin", "config_set", &id, "app/n: 9 → 200"],
+    ]);
+    happened(restored, json!({"about": "app/n"})).answers(&["200 since", &id, "Before that 9"]);
+    eventually("all folders verify, with the same last link", || {
+        let reports = [0, 1, 2].map(|at| verify(&restored.nodes[at].data.join("jobs")));
+        let holds = |one: &Value| one["verified"] == true && one["computed_from"] == 1;
+        let is_same = |one: &Value| one["computed_head"] == reports[0]["computed_head"];
+        reports.iter().all(|one| holds(one) && is_same(one)).then_some(())
+    });
+}
+
 #[test]
 fn a_backup_under_load_is_restored_into_three_new_nodes() {
     let cluster = TestCluster::start(3, &Options::default());
@@ -149,7 +170,7 @@ fn a_backup_under_load_is_restored_into_three_new_nodes() {
         let voters = restored.nodes.len();
         restored.wait_for("a voter more", |cluster| cluster.voters().len() == voters);
     }
-    restored.output("config_set", json!({"path": "app/n", "value": 200}));
+    tells_two_incarnations_apart(&restored);
     restored.nodes.iter_mut().for_each(TestNode::kill9);
     let index = common_index(&restored.nodes);
     let digests: Vec<String> =

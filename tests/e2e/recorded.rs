@@ -11,10 +11,14 @@
 //!
 //! and never changes an old one. The keys in it belong to nobody.
 
+use super::draining::eventually;
+use super::evidence::verify;
+use super::incidents::{Scene, Seed, happened, id_of, name, options, told};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use tiebeam_core::state::FEATURE_LEVEL;
 use tiebeam_proto::chain;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::equal;
@@ -87,6 +91,54 @@ fn replays(data: &Path, then: &Value, name: &str) {
     let mut check = tiebeamd_command();
     let ended = run(check.arg("check").arg("--data").arg(data), "");
     assert_eq!(ended.code, 0, "{name}: {}{}", ended.out, ended.err);
+}
+
+/// A node with a folder of the first release, at the address that it had then.
+fn released(name: &str, options: Options) -> TestNode {
+    let mut node = TestNode::init(options);
+    let packed = format!("{}/fixtures/v1/{name}.tar.zst", env!("CARGO_MANIFEST_DIR"));
+    node.data = unpack(packed.as_ref(), &node, "released");
+    node.ca_file = node.data.join("keys/ca.crt");
+    let settings = tiebeam_tests::node::read(&node.data.join("tiebeamd.yaml"));
+    let listen = settings.lines().find_map(|line| line.strip_prefix("listen: "));
+    node.address = listen.and_then(|text| text.trim_matches('"').parse().ok()).expect("an address");
+    node
+}
+
+#[test]
+fn released_data_opens_and_says_from_where_on_links_are_computed() {
+    // Since the upgrade, one node does not run the program that it ran before.
+    let (place, mut allowed) = (Seed::new(18).below(2), ["/bin/echo"; 2]);
+    allowed[place] = "/bin/false";
+    let nodes = [0, 1].map(|at| released(name(at), options().set("exec.allow", allowed[at])));
+    let mut cluster = Scene(TestCluster { nodes: nodes.into() });
+    cluster.nodes.iter_mut().for_each(TestNode::begin);
+    cluster.wait_for("the level rises", |cluster| {
+        cluster.output("cluster_info", json!({}))["feature_level"] == FEATURE_LEVEL
+    });
+    assert_eq!(cluster.output("config_get", json!({"path": "app/late/n"})), 14);
+    let (ever, step) = (json!({"since": "2020-01-01T00:00:00Z"}), ["cluster", "feature_level"]);
+    let story = told(&cluster, ever.clone(), &[&step]);
+    story.has(&[&["admin", "user_create", "alice"], &["admin", "user_delete", "alice"], &step]);
+    let first = &story.once(&step)["record"];
+    let report = cluster.output("history_verify", json!({}));
+    assert_eq!((&report["ok"], &report["computed_from"]), (&json!(true), first), "{report}");
+    for node in &cluster.nodes {
+        let report = eventually("the folder has the second chain", || {
+            let report = verify(&node.data.join("jobs"));
+            (report["verified"] == true && report["computed_from"] != 0).then_some(report)
+        });
+        assert_eq!((&report["from"], &report["computed_from"]), (&json!(1), first), "{report}");
+    }
+    println!("links are computed from record {first} on");
+
+    let worked = story.once(&["admin", "command_run", "both"])["job"].as_str().expect("an id");
+    let failed =
+        cluster.exec("command_run", json!({"argv": ["/bin/echo", "both"], "nodes": "all"}));
+    let about = || happened(&cluster, json!({"about": id_of(&failed)}));
+    about().answers(&["command_run", name(place), "It worked last", worked]);
+    told(&cluster, ever, &[&[name(place), "started"]]);
+    about().mentions(&["Different since", name(place), "version"]);
 }
 
 /// What a cluster of one leaves behind: users, secrets, commands, rollbacks, failures.

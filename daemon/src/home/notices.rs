@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use tiebeam_core::told::{Fact, Row, Told, ToldMark};
@@ -243,7 +243,7 @@ fn line<T: serde::Serialize>(value: &T) -> String {
 }
 
 /// Carries out orders until nobody gives any.
-fn write(path: &PathBuf, orders: &mpsc::Receiver<Order>, failed: &AtomicBool) {
+fn write(path: &Path, orders: &mpsc::Receiver<Order>, failed: &AtomicBool) {
     let mut file: Option<File> = None;
     while let Ok(order) = orders.recv() {
         let (mut text, mut waiters) = (String::new(), Vec::new());
@@ -337,7 +337,7 @@ mod tests {
         again.forget(Some(&ToldMark { file: told.file.clone(), number: 2 }));
         assert_eq!(numbers(&again), [3]);
         again.add(9, vec![event("c")]).blocking_recv().unwrap();
-        assert!(matches!(numbers(&again)[..], [3, 1_000_000..]), "above any that were not written");
+        assert!(matches!(numbers(&again)[..], [3, new] if new > 1 << 40), "above unwritten ones");
         let last = Notices::open(folder.path()).first(11, 9).unwrap();
         assert_eq!(last.file, told.file);
     }

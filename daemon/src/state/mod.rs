@@ -80,7 +80,8 @@ pub fn or_stop<T>(what: impl FnOnce() -> String, work: impl FnOnce() -> T) -> T 
 }
 
 /// Tells the other members why this node ends.
-static FAREWELL: OnceLock<Box<dyn Fn(&str) + Send + Sync>> = OnceLock::new();
+static FAREWELL: OnceLock<Farewell> = OnceLock::new();
+type Farewell = Box<dyn Fn(&str) + Send + Sync>;
 
 /// Has `tell` called with the reason before this process ends because it cannot go on.
 pub fn before_a_stop(tell: impl Fn(&str) + Send + Sync + 'static) {

@@ -423,6 +423,12 @@ impl RaftThread {
         }
     }
 
+    fn show_role(&mut self, replica::RoleReport { role, term, leader, .. }: replica::RoleReport) {
+        let (leads, was_handed) = (role == replica::Role::Leader, self.handed_term == Some(term));
+        self.role.send_replace(Role { leads, term, leader, was_handed });
+        self.give_up_stalled();
+    }
+
     fn needs(&self, offer: &Offer) -> bool {
         let status = self.node.status();
         offer.term >= status.role.term && offer.mark.index > status.commit
@@ -494,17 +500,7 @@ impl RaftThread {
                     let _ = reply.send(Err(ProposeError::NotMaster));
                 }
             }
-            Output::Role(report) => {
-                let leads = report.role == replica::Role::Leader;
-                let was_handed = self.handed_term == Some(report.term);
-                self.role.send_replace(Role {
-                    leads,
-                    term: report.term,
-                    leader: report.leader,
-                    was_handed,
-                });
-                self.give_up_stalled();
-            }
+            Output::Role(report) => self.show_role(report),
             Output::LogStalls(stalls) => {
                 tracing::warn!(stalls, "whether the disk under the log does not answer");
                 self.metrics.log_stalls.note(stalls);

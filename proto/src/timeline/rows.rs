@@ -55,7 +55,7 @@ pub struct Row {
     pub count: u64,
     /// The entry of the raft log that holds its end; 0 before feature level 3.
     pub log: u64,
-    /// The number of its record; 0 in the rows about a path.
+    /// The number of its record; 0 in the rows about a path, and before it has one.
     pub record: u64,
 }
 

@@ -82,7 +82,9 @@ fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_told_of() {
     set(&site, 3);
     // Ten years ahead, it tells what happened when.
     let story = happened(&site.cluster, json!({}));
-    story.has(&[&["app/a: 1"], &["app/a: 1 → 2", "off_s"], &["app/a: 2 → 3", "off_s"]]);
+    let sets = ["1 (new)", "1 → 2", "2 → 3"].map(|text| ["admin", "config_set", text]);
+    story.has(&[&sets[0], &sets[1], &sets[2]]);
+    assert!(sets[1..].iter().all(|set| story.once(set)["off_s"].is_i64()), "{story}");
     // The clock is put right.
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
     shift(&mut site.cluster.nodes[place], "");

@@ -2,7 +2,7 @@
 
 use super::load::Load;
 use super::{GROUP, PATIENCE, Site, eventually, eventually_within, health, metric, steady, tells};
-use crate::e2e::incidents::happened;
+use crate::e2e::incidents::{lead, name, told};
 use crate::e2e::reserve::{Small, leave};
 use serde_json::{Value, json};
 use std::process::{Child, Stdio};
@@ -89,6 +89,14 @@ fn a_follower_whose_sync_fails_ends_and_the_others_go_on() {
     assert!(says_master(site.node(master)), "it has nothing to do with the master");
     site.run(follower);
     load.end("EIO under a follower");
+    // The third node has heard the last words too, and must not tell them again as the master.
+    lead(&site.cluster, 3 - master - follower);
+    let failed = name(follower);
+    let (stopped, started) = ([failed, "stopped", "sync"], [failed, "started", "failed"]);
+    let story = told(&site.cluster, json!({"about": failed}), &[&stopped, &started]);
+    story.has(&[&stopped, &started]);
+    story.once(&stopped);
+    story.answers(&[failed, "was away", "Input/output error"]);
     site.compare();
 }
 
@@ -106,13 +114,11 @@ fn a_master_whose_sync_fails_ends_and_another_one_leads() {
     drop(injected);
     let next = site.master_among(&site.others(master));
     println!("node {} leads", 11 + next);
-    let (failed, heir) = (format!("n{}", 11 + master), format!("n{}", 11 + next));
-    let story = eventually("the others know why", || {
-        let story = happened(&site.cluster, json!({"about": failed}));
-        story.find(0, &["\"master\"", &heir, &format!("{failed} stopped")]).map(|_| story)
-    });
-    story.has(&[&["\"stopped\"", &failed, "sync"]]);
-    story.answers(&[&failed, "Input/output error", "It was the master", &heir]);
+    let (failed, heir) = (name(master), name(next));
+    let (stopped, new) = ([failed, "stopped", "sync"], [heir, "master", failed, "sync"]);
+    let story = told(&site.cluster, json!({"about": failed}), &[&stopped, &new]);
+    story.has(&[&stopped, &new]);
+    story.answers(&[failed, "Input/output error", "It was the master", heir]);
     site.run(master);
     load.end("EIO under the master");
     site.compare();

@@ -26,7 +26,7 @@ pub(crate) static JOB: Job = Job {
         group: "history",
         summary: "Tell what happened, the answer first, then everything in order",
         description: "Returns `{answers, rows, left_out, from, to}`. A row is `{time, kind, who, \
-                      what, text, job, reason, count, log, record}`; successful looks are left out. \
+                      what, text, job, reason, count, log, record}`; successful reads have none. \
                       `about` is a path (`app/web`), a node, a user or a job's id; if a name is \
                       several of them, write `user:eve`, `node:n12` or `path:app`. Without `since` \
                       it looks back an hour, and for a path as far as the history goes. `off_s` \
@@ -150,7 +150,7 @@ async fn what_happened(run: Run) -> Result<Value, JobError> {
     let from = since.unwrap_or(Time(to.0 - DEFAULT_US));
     let about = About::read(&run, &names)?;
     let is_partial = !state.sees_every_job(run.caller()) && !matches!(about, About::Job(_));
-    let (mut answers, rows, from) = match about {
+    let (mut answers, mut rows, from) = match about {
         About::Everything => {
             let story = Story::read(&run, &names, from, until).await?;
             (answers::in_general(&story.placed, &story.rows, &names), story.rows, from)
@@ -174,6 +174,8 @@ async fn what_happened(run: Run) -> Result<Value, JobError> {
         }
         About::Job(id) => of_job(&run, &names, &id).await?,
     };
+    // A change that waits for its stamp has no record yet.
+    rows.iter_mut().filter(|row| row.record > state.chain.index).for_each(|row| row.record = 0);
     if is_partial {
         // Any other answer would draw conclusions from what the caller does not see.
         answers = vec![format!("You see only your own jobs. {}", answers::counts(&rows))];

@@ -90,7 +90,7 @@ async fn what_is_backed_up_comes_back_on_another_node() {
     let segment = "history/00000000000000000001.seg";
     let expected = ["state", segment, "records.jsonl", &blob, "ca.crt", "keys.sealed"];
     assert_eq!(names, expected);
-    assert_eq!((made.manifest.segments_to, made.manifest.chain_index), (4, 6));
+    assert_eq!((made.manifest.segments_to, made.manifest.chain_index), (3, 5));
     assert!(matches!(backup(&wish), Err(BackupError::File(FileError::Exists(_)))));
     let wish = asked(&file, &data);
     assert!(matches!(restore(&wish), Err(RestoreError::NoPassphrase)));

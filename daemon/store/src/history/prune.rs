@@ -254,12 +254,15 @@ fn rename(from: &Path, to: &Path) -> Result<(), HistoryError> {
     fs::rename(from, to).map_err(HistoryError::io("rename", from))
 }
 
+/// A record, or the digest that it left if it had one.
+type Content = Result<Vec<u8>, Option<Hash>>;
+
 /// Records of a block to be, with their bytes.
 #[derive(Default)]
 struct Gathered {
     first: u64,
     previous: Hash,
-    records: Vec<(Hash, Result<Vec<u8>, Option<Hash>>)>,
+    records: Vec<(Hash, Content)>,
     bytes: usize,
 }
 

@@ -1,0 +1,116 @@
+//! Changes of a real node's folder `jobs`, judged by `tiebeam verify` and by `evidence/verify.rb`.
+//! That verifier was written from `daemon/docs/evidence.md` alone. Where the two disagree, mend the
+//! page or the product first.
+
+mod changes;
+
+use super::draining::eventually;
+use super::incidents::{Scene, Seed, id_of, options};
+use changes::{CHANGES, Folder};
+use serde_json::{Value, json};
+use std::path::Path;
+use tiebeam_tests::cluster::TestCluster;
+use tiebeam_tests::program::command;
+use tiebeam_tests::{TestNode, client_program, need, run};
+
+const VERIFIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/evidence/verify.rb");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../daemon/docs/evidence.md");
+
+/// The report of `tiebeam verify`, whose exit status must say the same.
+#[track_caller]
+pub fn verify(folder: &Path) -> Value {
+    let ended = run(command(client_program(), &["--json", "verify"]).arg(folder), "");
+    let report: Value = serde_json::from_str(&ended.out).expect(&ended.err);
+    assert_eq!(ended.code, i32::from(report["verified"] != true), "{report}");
+    report
+}
+
+/// Stops a node once its job files have all these texts, and gives its folder.
+fn stop_with(node: &mut TestNode, texts: &[&str]) -> Folder {
+    let jobs = node.data.join("jobs");
+    eventually("the job files are written", || {
+        let folder = Folder::read(&jobs);
+        (texts.iter().all(|text| !folder.files_with(text).is_empty()) && folder.is_settled())
+            .then_some(())
+    });
+    assert_eq!(node.terminate(), 0);
+    Folder::read(&jobs)
+}
+
+#[test]
+fn a_change_that_is_ascribed_to_somebody_else_is_found_without_the_next_file() {
+    let mut node = TestNode::start(options());
+    let ids = ["the first", "the second", "the third"]
+        .map(|value| id_of(&node.exec("config_set", json!({"path": "app/a", "value": value}))));
+    let mut folder = stop_with(&mut node, &["the third"]);
+    let whole = verify(&node.data.join("jobs"));
+    assert_eq!(whole["verified"], true, "{whole}");
+    let file = folder.files_with(&format!("job: \"{}\"", ids[1])).remove(0);
+    folder.forge(&file, |record| record["user"] = json!("mallory"));
+    let forged = verify(&folder.write(&node.folder.join("forged")));
+    assert_eq!(forged["head"], whole["head"], "the first chain ends as before");
+    assert_eq!(forged["problems"], 1, "{forged}");
+    let problem = forged["first_problems"][0].to_string();
+    assert!(problem.contains(&format!("/{}.yaml", ids[1])), "{problem}");
+    assert!(problem.contains("the second chain has another record"), "{problem}");
+}
+
+/// Changes, reads, failures, outputs, events, and a command whose end becomes known late.
+fn live(cluster: &mut TestCluster) {
+    let shell = |text: &str, node: u32| json!({"argv": ["/bin/sh", "-c", text], "nodes": [node]});
+    cluster.output("node_demote", json!({"nid": 12}));
+    cluster.nodes[1].kill9();
+    let late = json!(["command_run", {"params": shell("echo late", 12), "deadline_s": 2}]);
+    let late = cluster.call(&cluster.admin(), "job_start", late).expect("a job");
+    cluster.nodes[0].user("alice", 2001, "exaadm");
+    for value in [
+        json!([1.0, -0.5, 1e21, 1e-7, 123_456.789, i64::MAX, true, {}, []]),
+        json!(["yes", "null", "~", "", "1.0", "0x1f", "1e3", "12:30", "2026-12-23", "a: b", "#"]),
+        json!(["é😀\u{ffee}", " a\n\tb \n\n", "two\nlines", "\"\\", "\u{85}\u{2028}\u{7f}"]),
+    ] {
+        cluster.output("config_set", json!({"path": "app/a", "value": value}));
+        cluster.output("config_get", json!({"path": "app/a"}));
+    }
+    cluster.output("command_run", shell(r"printf ' one\r\n\033[1m\377two\n\n'", 11));
+    assert_ne!(cluster.exec("command_run", shell("echo no room; exit 3", 11))["result_code"], 0);
+    assert_eq!(cluster.result(late.as_str().expect("an id"))["result_name"], "INDETERMINATE");
+    cluster.nodes[1].run();
+}
+
+#[test]
+fn two_verifiers_agree_on_200_random_changes() {
+    if !need("evidence", &["ruby", "-rpsych", "-rjson", "-e1"]) {
+        return;
+    }
+    run(&mut command("ruby", &[VERIFIER, "--vectors", PAGE]), "").ok();
+    let (mut seed, mut cluster) = (Seed::new(200), Scene(TestCluster::start(2, &options())));
+    live(&mut cluster);
+    let whole = stop_with(&mut cluster.nodes[0], &["no room", "\naddenda:"]);
+    let node = &cluster.nodes[0];
+    let head = verify(&node.data.join("jobs"))["computed_head"].clone();
+    let cases: Vec<_> = CHANGES.iter().cycle().take(200).collect();
+    let mut copies = Vec::new();
+    for (what, _, change) in &cases {
+        let mut folder = whole.clone();
+        change(&mut folder, &mut seed);
+        assert!(folder != whole, "{what}: nothing is changed");
+        copies.push(folder.write(&node.folder.join(format!("copy-{}", copies.len()))));
+    }
+    let theirs = run(command("ruby", &[VERIFIER]).args(&copies), "");
+    assert_eq!(theirs.out.lines().count(), 200, "{}", theirs.err);
+    let mut wrong = Vec::new();
+    for (((what, is_harmless, _), copy), theirs) in
+        cases.iter().zip(&copies).zip(theirs.out.lines())
+    {
+        let ours = verify(copy);
+        let link = ours["computed_head"].as_str().filter(|_| ours["verified"] == true);
+        // A change shows as a problem, or as another last link.
+        if link != theirs.strip_prefix("ok ") || (link == head.as_str()) != *is_harmless {
+            let (copy, problem) = (copy.display(), &ours["first_problems"][0]["what"]);
+            wrong.push(format!("{what}, {copy}\n  tiebeam: {link:?} {problem}\n  ruby: {theirs}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{} of 200:\n{}", wrong.len(), wrong.join("\n"));
+    let harmless = cases.iter().filter(|(_, is_harmless, _)| *is_harmless).count();
+    println!("both accept {harmless} harmless changes and show the {} others", 200 - harmless);
+}

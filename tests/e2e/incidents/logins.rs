@@ -1,0 +1,76 @@
+//! Logins that fail: a few among very many, and repeats between changes.
+
+use super::{Seed, change, fail_to_log_in, happened, options, told, wall_now};
+use serde_json::json;
+use std::net::SocketAddr;
+use tiebeam_tests::cluster::TestCluster;
+use tiebeam_tests::{Login, TestNode, Wire};
+use tokio::net::{TcpListener, TcpSocket};
+
+/// More sources than get records of their own in a minute.
+const SOURCES: u8 = 125;
+const FAILURES_OF_A_SOURCE: u64 = 80;
+
+/// Passes connections on to the node, each from another loopback address.
+async fn relay(listener: TcpListener, node: SocketAddr) -> std::io::Result<()> {
+    for source in 1..=SOURCES {
+        let (mut near, socket) = (listener.accept().await?.0, TcpSocket::new_v4()?);
+        socket.bind(([127, 0, 99, source], 0).into())?;
+        let mut far = socket.connect(node).await?;
+        near.set_nodelay(true).and(far.set_nodelay(true))?;
+        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+    }
+    Ok(())
+}
+
+/// Many machines go on with a token that was ended. That costs the node no password hash.
+fn ten_thousand_failures(node: &TestNode, user: &str) {
+    let Login::Basic(_, password) = node.user(user, 2001, "exausers") else { unreachable!() };
+    let made = node.call(&Login::None, "user_login", json!([user, password])).expect("a token");
+    let token = Login::Bearer(made["token"].as_str().expect("text").to_owned());
+    assert_eq!(node.call(&token, "user_logout", json!([made["token"]])), Ok(json!(true)));
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let listener = runtime.block_on(TcpListener::bind((node.address.ip(), 0))).expect("a port");
+    let address = listener.local_addr().expect("it is bound");
+    runtime.spawn(relay(listener, node.address));
+    for _ in 0..SOURCES {
+        let mut wire = Wire::tls(address, &node.ca_file, None).expect("a connection");
+        for _ in 0..FAILURES_OF_A_SOURCE {
+            let reply = wire.request("GET", "/metrics", &token, &[], b"");
+            assert_eq!(reply.expect("an answer").status, 401);
+        }
+    }
+}
+
+#[test]
+fn failures_as_root_are_found_among_ten_thousand_others() {
+    let (mut seed, mut cluster) = (Seed::new(10), TestCluster::start(1, &options()));
+    let node = &cluster.nodes[0];
+    ten_thousand_failures(node, seed.people()[0]);
+    std::thread::scope(|scope| {
+        for _ in 0..37 {
+            scope.spawn(|| fail_to_log_in(node, "root"));
+        }
+    });
+    let period = json!({"until": wall_now(), "limit": 1000});
+    // A node that stops tells its counts at once.
+    cluster.nodes[0].restart();
+    told(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
+    let story = happened(&cluster, period);
+    assert_eq!(story.count(&["", "login_failed"]) + story.count(&["", "suppressed"]), 10_037);
+    assert_eq!(story.count(&["root", "login_failed"]), 37, "{:?}", story.answers);
+    story.answers(&["37 failed logins as root"]);
+}
+
+#[test]
+fn repeated_failures_stand_before_the_change_that_followed_them() {
+    let (mut seed, mut cluster) = (Seed::new(11), TestCluster::start(1, &options()));
+    let ([who, ..], count) = (seed.people(), 2 + seed.below(2));
+    (0..count).for_each(|_| fail_to_log_in(&cluster.nodes[0], who));
+    let (id, until) = (change(&cluster, "after"), wall_now());
+    cluster.nodes[0].restart();
+    told(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
+    let story = happened(&cluster, json!({"until": until}));
+    story.answers(&[&format!("{count} failed logins as {who} from 127.")]);
+    assert_eq!(story.rows.last().expect("rows")["job"], id, "{story}");
+}
