@@ -16,8 +16,9 @@ const CALLS_FOR: Duration = Duration::from_secs(45);
 /// How long there is no quorum at last.
 const BOTH_AWAY: Duration = Duration::from_secs(13);
 const THREADS: u32 = 6;
-/// The longest a call may take, with an answer or with an error.
-const LIMIT_S: f64 = 15.0;
+/// A try that takes longer hangs. A try looks for a master for 6 s, and the time that it spent on
+/// masters which were then lost comes on top: two faults in a row make that over 15 s.
+const LIMIT_S: f64 = 30.0;
 
 /// Takes away one of the others at a time, the master as a rule, in turn by the network and by
 /// SIGKILL; at last both of them for longer than a call waits.
