@@ -158,6 +158,8 @@ impl RpcError {
     /// A refusal of a parameter, with the parameter's name before the reason.
     pub fn invalid(field: &str, why: impl std::fmt::Display) -> RpcError {
         let field = shown(field);
+        // A reader of JSON or YAML quotes the key that it does not know.
+        let why: String = why.to_string().chars().filter(|c| !c.is_control()).take(400).collect();
         RpcError::new(ErrorCode::InvalidParameter, format!("`{field}`: {why}")).field(field)
     }
 

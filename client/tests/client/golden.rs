@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use tiebeam::cli::screen::Screen;
 use tiebeam::cli::{
-    cancel, changes, completion, config, facts, file, follow, help, history, jobs, login, outcome,
-    show, start, status, table, verify, wait, what_happened,
+    cancel, changes, completion, config, devices, facts, file, follow, help, history, jobs, login,
+    outcome, show, start, status, table, verify, wait, what_happened,
 };
 use tiebeam::{Cancelled, Error, ErrorCode, RpcError};
 
@@ -88,6 +88,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
         login::render(&reply, s)
     }),
     ("logout", |s| s.value(&json!("logged out"))),
+    ("devices", |s| devices::render(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render(&replies::story(), s)),
     ("verify", |s| verify::render(&replies::folder_report(), s)),
     // The scripts do not depend on the screen; our own parts of them are what can break.

@@ -214,3 +214,13 @@ pub fn folder_report() -> tiebeam::verify::FolderReport {
         }],
     }
 }
+
+pub fn devices() -> Value {
+    json!({"columns": ["device", "state", "power", "load", "reason"], "fine": 2, "rows": [
+        {"device": "n17", "state": "hung", "power": "on", "load": "skipped", "reason": null,
+         "why": "load: no answer to ssh"},
+        {"device": "n23", "state": "up", "power": "on", "load": 0.1, "reason": "ib \u{1b}[2Jflap"},
+        {"device": "n1", "state": "up", "power": "on", "load": 7.5, "reason": null},
+        {"device": "n2", "state": "up", "power": null, "load": 0, "reason": null},
+    ]})
+}

@@ -190,8 +190,8 @@ impl Power {
     }
 }
 
-/// One request that changes a device. An intent holds the digest of this JSON, so a later field must
-/// be left out where it has its default.
+/// One request that changes a device. An intent holds the digest of this JSON, so a later field
+/// must be left out where it has its default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Act {
     /// The device.

@@ -1,7 +1,7 @@
 //! The four sections of the configuration that describe devices, and the rules among them.
 //!
-//! A job reads a [`Registry`], edits the copy, has [`Registry::check`] look at the whole, and writes
-//! the difference.
+//! A job reads a [`Registry`], edits the copy, has [`Registry::check`] look at the whole, and
+//! writes the difference.
 
 use crate::check::{self, Check};
 use crate::entry::{Device, Entry, OWN_FIELDS, Protocol, check_name, read_fields};

@@ -4,10 +4,9 @@
 //! `handshake` does TLS by `tls`; `connection` runs hyper with the timers of `activity`; `http`
 //! checks `origin`, `login` and `body` in a fixed order; `message` picks the protocol, one
 //! of `jsonrpc`, `xmlrpc` and `rest`; beside them are `ws`, the `facade` and the `probes`.
-//! `dispatch` and `table`
-//! bring the call to [`seam::Service`]; `facts` says what its record keeps; `answer` makes the
-//! response. `drain` ends all of it. Connections of other members go to the peers' door, after the
-//! ClientHello and before anything else.
+//! `dispatch` and `table` bring the call to [`seam::Service`]; `facts` says what its record keeps;
+//! `answer` makes the response. `drain` ends all of it. Connections of other members go to the
+//! peers' door, after the ClientHello and before anything else.
 //!
 //! The front knows nothing of State, jobs or passwords, reads no file but its socket, and never
 //! panics on a request.

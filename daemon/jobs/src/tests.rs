@@ -4,6 +4,7 @@
 mod cluster;
 mod commands;
 mod config;
+mod devices;
 mod members;
 mod rollback;
 mod undo;

@@ -51,7 +51,7 @@ pub struct CommandWish {
     pub leave: bool,
     /// An act on a device, which takes the place of `argv` and `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub act: Option<Act>,
+    pub act: Option<Box<Act>>,
 }
 
 /// Parts of a variable's name that say that its value is a secret, whatever it is.

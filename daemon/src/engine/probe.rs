@@ -6,14 +6,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tiebeam_devices::cell::Fault;
 use tiebeam_devices::order::{Request, Surveyed};
 use tiebeamd_probe::{ARGUMENT, INHERITED, PAUSE_AFTER_DENIAL, SURVEY};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
@@ -22,7 +22,7 @@ const FOLDER: &str = "probe";
 /// Surveys at once: each holds its devices in memory.
 const SURVEYS_MAX: usize = 256;
 /// What the probe gets beyond a survey's own time.
-pub const MARGIN: Duration = Duration::from_secs(3);
+pub const MARGIN: Duration = Duration::from_secs(4);
 
 /// A request on its way: its number, its line, and where the answer goes.
 type Order = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<Surveyed>);
@@ -30,6 +30,8 @@ type Order = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<Surveyed>);
 /// The way to the probe.
 pub struct Probe {
     orders: mpsc::Sender<Order>,
+    /// Fires when the probe has overrun a survey's time: a probe that stands still is replaced.
+    is_stuck: Arc<Notify>,
     room: Semaphore,
     numbers: AtomicU64,
 }
@@ -43,8 +45,9 @@ impl Probe {
     /// Starts no process yet. `program` is the daemon's own.
     pub fn new(program: PathBuf, data: &Path) -> Probe {
         let (orders, taken) = mpsc::channel(1);
-        tokio::spawn(keep(program, data.join(FOLDER), taken));
-        Probe { orders, room: Semaphore::new(SURVEYS_MAX), numbers: AtomicU64::new(0) }
+        let is_stuck = Arc::new(Notify::new());
+        tokio::spawn(keep(program, data.join(FOLDER), taken, is_stuck.clone()));
+        Probe { orders, is_stuck, room: Semaphore::new(SURVEYS_MAX), numbers: AtomicU64::new(0) }
     }
 
     /// Has the probe answer a request, whose secrets are open.
@@ -62,15 +65,25 @@ impl Probe {
             answer.await.ok()
         };
         let limit = Duration::from_secs(request.survey.timeout_s) + MARGIN;
-        let answer = timeout(limit, exchange).await.map_err(|_| failed("does not answer"))?;
+        let answer = timeout(limit, exchange).await.inspect_err(|_| self.is_stuck.notify_waiters());
+        let answer = answer.map_err(|_| failed("did not answer and is replaced"))?;
         answer.ok_or_else(|| failed("has ended; the daemon's log says why"))?
     }
 }
 
-async fn keep(program: PathBuf, folder: PathBuf, mut orders: mpsc::Receiver<Order>) {
+async fn keep(
+    program: PathBuf,
+    folder: PathBuf,
+    mut orders: mpsc::Receiver<Order>,
+    is_stuck: Arc<Notify>,
+) {
     while let Some(first) = orders.recv().await {
         let served = async { serve(start(&program, &folder).await?, first, &mut orders).await };
-        if let Err(error) = served.await {
+        let ended = tokio::select! {
+            ended = served => ended,
+            () = is_stuck.notified() => Err(io::ErrorKind::TimedOut.into()),
+        };
+        if let Err(error) = ended {
             tracing::warn!(%error, "the probe for devices failed");
         }
     }

@@ -168,7 +168,7 @@ async fn start_of(engine: &Engine, id: &str, command: &Command) -> Option<Comman
     spec.leave = wish.leave;
     let authority = match wish.act {
         Some(act) => {
-            super::devices::as_command(engine, act, &mut spec).await;
+            super::devices::as_command(engine, *act, &mut spec).await;
             Authority::BuiltIn
         }
         None if wish.own => Authority::Declared,

@@ -108,7 +108,9 @@ async fn serve(context: &Context, parts: &Parts, query: &Query) -> Result<Answer
     let table = match route.source {
         Source::Status { devices, checks } => status(devices, &checks.replace("{}", &name)).await?,
         Source::CheckOrDevice => match status("", &name).await {
-            Err(Refusal(_, error)) if error.field.as_deref() == Some("checks") => {
+            Err(Refusal(_, error))
+                if error.field.as_deref() == Some("checks") && !query.names_devices() =>
+            {
                 status(&name, "").await?
             }
             table => table?,

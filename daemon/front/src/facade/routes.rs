@@ -102,7 +102,7 @@ impl Route {
         for (name, value) in &query.pairs {
             if !known.contains(&name.as_str()) {
                 let error = RpcError::invalid(name, "this route has no such parameter");
-                return Err(error.hint(format!("it takes: {}", known.join(", "))));
+                return Err(error.hint(format!("its parameters are [{}]", known.join(", "))));
             }
             if value.trim_matches([',', ' ']).is_empty() {
                 return Err(RpcError::invalid(name, "give a value, or leave the parameter out"));
@@ -111,7 +111,7 @@ impl Route {
                 return Err(RpcError::invalid(name, "give json, text or html"));
             }
         }
-        if self.path == "/hostinfo" && query.values(&["h", "devices", "g", "groups"]).count() == 0 {
+        if self.path == "/hostinfo" && !query.names_devices() {
             return Err(RpcError::invalid("h", "name a device"));
         }
         Ok(())
@@ -171,6 +171,11 @@ impl Query {
     pub fn values<'a>(&'a self, names: &'a [&str]) -> impl Iterator<Item = &'a str> {
         let named = self.pairs.iter().filter(|(name, _)| names.contains(&name.as_str()));
         named.map(|(_, value)| value.as_str())
+    }
+
+    /// Whether the query chooses devices.
+    pub fn names_devices(&self) -> bool {
+        self.values(&["h", "devices", "g", "groups"]).next().is_some()
     }
 
     /// The parameters of `device_status`: the route's devices and checks, and the query's.

@@ -22,8 +22,8 @@ pub(crate) static JOB: Job = Job {
         description: "Everything, or what is at `path`, becomes what it was at `revision`; the \
                       revisions between stay in the history. Never brought back: passwords, \
                       keys, tokens, secrets and logins that were taken away (a user who comes \
-                      back cannot log in until user_modify and user_passwd). Nodes, devices and the \
-                      cluster's identity are not touched. A section is touched only if the \
+                      back cannot log in until user_modify and user_passwd). Nodes, devices and \
+                      the cluster's identity are not touched. A section is touched only if the \
                       caller may use that section's jobs. What was left out is in the warnings. \
                       Use dry_run to see the diff first. Returns the diff.",
         params: &[

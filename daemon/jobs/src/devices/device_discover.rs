@@ -27,7 +27,7 @@ pub(crate) static JOB: Job = Job {
         group: "devices",
         summary: "Find Redfish BMCs among addresses",
         description: "Sends passwords only where Redfish answers over TLS, and none to a \
-                      registered BMC whose key has changed. Registers nothing. Returns host lists \
+                      pinned BMC whose key has changed. Registers nothing. Returns host lists \
                       `{found, refused, changed, silent, failed, why, summary}`, and `systems` \
                       with a row for each computer.",
         params: &[
@@ -72,7 +72,7 @@ fn check(state: &State, params: &Params) -> Result<(), RpcError> {
 
 async fn device_discover(run: Run) -> Result<Value, JobError> {
     let registry = Registry::of(&run.state().config);
-    let devices = given::devices(&registry, &Params::new())?;
+    let devices = registered(&run, &registry).await?;
     let (addresses, credentials) = (addresses(run.params())?, run.texts("credentials"));
     let (count, logins) = (addresses.len(), registry.logins(&credentials));
     let question = Question::Discover(credentials);
@@ -96,6 +96,26 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
     let mut output = tally.output();
     output["systems"] = rows.into();
     Ok(output)
+}
+
+/// The devices, and each once more for every IP address behind the name of its BMC: a
+/// sweep finds addresses.
+async fn registered(run: &Run, registry: &Registry) -> Result<Vec<Device>, JobError> {
+    let mut devices = given::devices(registry, &Params::new())?;
+    let bmc_as_host = |Device { entry, target }: &Device| {
+        let (name, address) = (target.name.clone(), target.bmc.as_ref()?.address.clone());
+        Some(Device { entry: entry.clone(), target: Target { name, address, ..Target::default() } })
+    };
+    let hosts: Vec<Device> = devices.iter().filter_map(bmc_as_host).collect();
+    let base = Survey { question: Question::Machine, timeout_s: ONE_S, ..Survey::default() };
+    for (name, found) in survey::devices(run, registry, &hosts, &base, &|_| Vec::new()).await {
+        for ip in found.addresses {
+            let mut device = registry.device(&name)?;
+            device.target.bmc.iter_mut().for_each(|bmc| bmc.address.host = ip.to_string());
+            devices.push(device);
+        }
+    }
+    Ok(devices)
 }
 
 async fn look(

@@ -164,7 +164,8 @@ impl Switch {
     async fn send(&self, nth: u32, node: u32) -> Result<Result<String, String>, JobError> {
         let target = self.device.target.clone();
         let logins = self.registry.logins(target.bmc.iter().flat_map(|bmc| &bmc.credential));
-        let (key, act) = (format!("power-{nth}"), Some(Act { target, logins, to: self.to }));
+        let (key, act) =
+            (format!("power-{nth}"), Some(Box::new(Act { target, logins, to: self.to })));
         let wish = CommandWish { key, node, act, timeout_s: STEP_S, ..CommandWish::default() };
         match self.run.command(wish).await {
             Ok(record) if record.is_definite() => {

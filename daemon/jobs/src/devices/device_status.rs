@@ -31,7 +31,7 @@ pub(crate) static JOB: Job = Job {
         description: "Changes nothing. Returns `{columns, rows, counts, fine}`; the last `fine` \
                       rows have nothing wrong. A state is up, partly, off, hung or unknown. A cell \
                       is a value, ok, bad, silent, refused, skipped or failed, and the row's `why` \
-                      explains it. Call with `volatile` from dashboards, as `tiebeam devices` does.",
+                      explains it. Call with `volatile` from dashboards.",
         params: &[
             DEVICES_OR_ALL,
             Param::may(

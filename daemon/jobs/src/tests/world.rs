@@ -8,10 +8,12 @@ use crate::{CommandWish, World};
 use futures_util::future::{BoxFuture, ready};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use tiebeam_core::{Path, State, Tree};
+use tiebeam_devices::cell::Fault;
+use tiebeam_devices::order::{Finding, Survey, Surveyed};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -26,6 +28,8 @@ pub(super) struct FakeWorld {
     script: Mutex<BTreeMap<String, Result<CommandRecord, JobError>>>,
     /// What was asked for, in order.
     asked: Mutex<Vec<CommandWish>>,
+    /// What surveys find of their first device, one after the other.
+    pub findings: Mutex<VecDeque<Finding>>,
     /// What parts end with, by key; every other one ends well.
     pub parts_end: Mutex<BTreeMap<String, Result<Outcome, JobError>>>,
     /// Parts that were asked for, in order.
@@ -89,6 +93,12 @@ impl World for FakeWorld {
 
     fn now(&self) -> Time {
         Time(1_800_000_000_000_000)
+    }
+
+    fn survey(&self, _: u32, survey: Survey) -> BoxFuture<'static, Surveyed> {
+        let next = self.findings.lock().unwrap().pop_front();
+        let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
+        Box::pin(ready(found.ok_or_else(|| Fault::Failed.because("nothing is scripted"))))
     }
 
     fn clock_off_us(&self) -> Option<i64> {
@@ -179,7 +189,7 @@ impl World for FakeWorld {
         let past = self.past.lock().unwrap();
         let before = past.iter().map(|(_, seen)| seen).filter(|seen| seen.at() < job.at());
         let well = |seen: &&Seen| seen.name == job.name && seen.outcome == Some(Outcome::Ok);
-        Ok(before.filter(well).last().cloned())
+        Ok(before.rev().find(well).cloned())
     }
 
     fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {

@@ -1,0 +1,135 @@
+//! The registry's rules, and what `device_power` makes of each answer.
+
+use super::cluster::{Cluster, record};
+use crate::{CommandWish, JobError};
+use serde_json::{Value, json};
+use tiebeam_core::level;
+use tiebeam_devices::cell::Fault;
+use tiebeam_devices::check::Check;
+use tiebeam_devices::order::{Finding, System};
+use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
+use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::time::Time;
+
+/// Devices `d1` to `d3` with BMCs.
+fn rack() -> Cluster {
+    let mut cluster = Cluster::new();
+    let fields = json!({"bmc": {"address": "{name}-bmc", "credential": "a"}, "down_s": 0});
+    for (job, params) in [
+        ("credential_set", json!({"name": "a", "user": "ops", "secret": "canary"})),
+        ("device_define", json!({"what": "profile", "name": "r750", "as": fields})),
+        ("device_set", json!({"devices": "d[1-3]", "profile": "r750", "labels": {"rack": 7}})),
+    ] {
+        let ended = cluster.exec("root", job, params).ok();
+        assert!(!format!("{ended:?}").contains("canary"), "{ended:?}");
+    }
+    cluster
+}
+
+#[test]
+fn fields_are_merged_and_the_answer_is_host_lists() {
+    let mut cluster = rack();
+    let mut set = |params: Value| cluster.exec("root", "device_set", params).ok().output;
+    let output = set(json!({"devices": "d[2-5]", "labels": {"rack": "7"}}));
+    assert_eq!(output, json!({"added": "d[4-5]", "kept": "d[2-3]", "summary": "added 2, kept 2"}));
+    set(json!({"devices": "rack=7,!d2", "labels": {"rack": null, "row": "b"}, "unset": "profile"}));
+    assert_eq!(cluster.value("devices/d1"), Some(json!({"labels": {"row": "b"}})));
+    assert_eq!(cluster.value("devices/d2/profile"), Some(json!("r750")));
+}
+
+#[test]
+fn what_would_break_the_registry_is_refused_with_its_reason() {
+    let mut cluster = rack();
+    for (fields, why) in [
+        (json!({"devices": "D1"}), "case aside"),
+        (json!({"devices": "d9", "also": "d2"}), "both called d2"),
+        (json!({"devices": "sinfo"}), "reserved"),
+        (json!({"devices": "d1", "profile": "r75"}), "did you mean `r750`"),
+        (json!({"devices": "d1", "bmc": {"address": "d2-bmc:443"}}), "one BMC"),
+        (json!({"devices": "d1", "bmc": {"password": "x"}}), "`bmc`: unknown field"),
+        (json!({"devices": "d1", "bmc": {"kind": "ipmi"}}), "ipmi: true"),
+        (json!({"devices": "d1", "address": "-oProxyCommand=x"}), "`address`"),
+        (json!({"devices": "d1", "address": "{label:ip}"}), "has no label:ip"),
+        (json!({"devices": "d1", "labels": {"maker": "x"}}), "`labels`"),
+        (json!({"devices": "d1", "checks": "df:scratch"}), "no check"),
+    ] {
+        cluster.exec("root", "device_set", fields).ended(Failed, why);
+    }
+    cluster.exec("root", "credential_remove", json!({"name": "a"})).ended(Failed, "in use");
+    let profile = json!({"what": "profile", "name": "r750"});
+    cluster.exec("root", "device_undefine", profile.clone()).ended(Failed, "in use");
+    cluster.exec("root", "device_remove", json!({"devices": "all"})).ok();
+    cluster.exec("root", "device_undefine", profile).ok();
+    cluster.exec("root", "credential_remove", json!({"name": "a"})).ok();
+}
+
+#[test]
+fn an_import_fills_in_and_a_second_one_changes_nothing() {
+    let mut cluster = rack();
+    let mut import = |format: &str, text: &str| {
+        cluster.exec("root", "device_import", json!({"format": format, "text": text})).ok()
+    };
+    for (format, text) in [("hosts", "10.0.0.1 d1.lab d1"), ("genders", "d[1,4] gpu,rack=8")] {
+        assert!(import(format, text).revision.is_some() && import(format, text).revision.is_none());
+    }
+    assert!(import("genders", "d1 rack=8").warnings[0].starts_with("d1: the stored labels.rack"));
+    let entry = json!({"address": "10.0.0.1", "also": ["d1.lab"], "groups": ["gpu"],
+        "labels": {"rack": "7"}, "profile": "r750"});
+    assert_eq!(cluster.value("devices/d1"), Some(entry));
+}
+
+#[test]
+fn a_rollback_leaves_devices_alone_and_an_older_level_has_none() {
+    let ended = rack().exec("root", "config_rollback", json!({"revision": 1})).ok();
+    assert!(ended.change.is_empty() && ended.warnings.concat().contains("devices: is not rolled"));
+    let mut cluster = Cluster::new();
+    cluster.state.feature_level = level::DEVICES - 1;
+    cluster.exec("root", "device_set", json!({"devices": "d1"})).ended(Declined, "no section");
+}
+
+fn finding(power: &str) -> Finding {
+    if power == "silent" {
+        return Finding::missed(&[Check::Power], &Fault::Silent.because("no answer"));
+    }
+    let systems = vec![System { power: Some(power.into()), ..System::default() }];
+    Finding { cells: [(Check::Power, Ok(power.into()))].into(), systems, ..Finding::default() }
+}
+
+#[test]
+fn the_power_that_is_read_decides_and_a_second_run_sends_the_same() {
+    let ran = |result, status| {
+        Ok(CommandRecord { started: Some(Time(1)), status, ..record("", 11, result, "") })
+    };
+    let lost = || Err(JobError::Silent(String::new()));
+    for (looks, request, outcome, sent) in [
+        ("off", ran("ok", Some(0)), Outcome::Ok, 0),
+        ("silent", ran("ok", Some(0)), Failed, 0),
+        ("on off", ran("timeout", None), Outcome::Ok, 1),
+        ("on on off", ran("ok", Some(0)), Outcome::Ok, 2),
+        ("on on on on on on", ran("ok", Some(0)), Failed, 5),
+        ("on", ran("failed", Some(3)), Failed, 1),
+        ("on silent", ran("ok", Some(0)), Indeterminate, 1),
+        ("on off", lost(), Outcome::Ok, 1),
+        ("on on", lost(), Indeterminate, 1),
+    ] {
+        let cluster = rack();
+        *cluster.world.findings.lock().unwrap() = looks.split(' ').map(finding).collect();
+        (1..=5).for_each(|nth| cluster.world.script(&format!("power-{nth}"), request.clone()));
+        let (job, off) =
+            (crate::find("device_power").unwrap(), json!({"devices": "d1", "to": "off"}));
+        let run =
+            || (cluster.plan("root", job, off.clone(), false).outcome, cluster.world.take_asked());
+        let first = run();
+        assert_eq!((first.0, first.1.len()), (outcome, sent), "{looks}");
+        assert_eq!(run(), first, "{looks}");
+    }
+}
+
+/// An intent holds the digest of this JSON. One more member would end every command in doubt that
+/// runs during an upgrade.
+#[test]
+fn a_command_without_an_act_is_written_as_the_first_release_wrote_it() {
+    let released = json!({"key": "", "node": 0, "argv": [], "user": null, "cwd": null, "env": {},
+        "stdin": "", "timeout_s": 0, "output_bytes_max": null, "own": false});
+    assert_eq!(json!(CommandWish::default()), released);
+}
