@@ -105,6 +105,12 @@ fn on_terminal(node: &TestNode, columns: usize, term: &str, arguments: &[&str]) 
     run(Shell::new(node).prepare(&mut python), "")
 }
 
+/// The lines that a successful call leaves on a wide terminal.
+#[track_caller]
+pub fn screen(node: &TestNode, arguments: &[&str]) -> Vec<String> {
+    Terminal::after(&on_terminal(node, 120, "xterm", arguments).ok()).lines
+}
+
 /// Starts a job; it runs and says what it is at.
 fn start_sleep(node: &TestNode) -> String {
     let started = Shell::new(node).run(&["start", "command_run", "argv:", "[/bin/sleep, '3']"], "");

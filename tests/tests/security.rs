@@ -5,7 +5,7 @@
 //! `visibility` holds users' jobs apart; `login` is about passwords and tokens; `throughput_shape`
 //! holds that finished jobs cost nothing. `forms` and `people` are what they share.
 
-mod canaries;
+pub(crate) mod canaries;
 mod forms;
 mod hostile;
 mod login;

@@ -3,7 +3,7 @@
 //! `/metrics`, events, every answer, and the processes' arguments and environment.
 
 mod plant;
-pub(super) mod search;
+pub(crate) mod search;
 
 use plant::Planted;
 use search::Haystack;

@@ -103,11 +103,13 @@ const METHODS: [Row; 26] = [
 enum Who {
     Everybody,
     Administrators,
+    /// And the group `monitor`.
+    OrMonitors,
     /// And a user about themself, whom this parameter names.
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, Who); 57] = [
+const JOBS: [(&str, Who); 69] = [
     ("cert_info", Who::Administrators),
     ("cert_update", Who::Administrators),
     ("clock_accept", Who::Administrators),
@@ -124,8 +126,20 @@ const JOBS: [(&str, Who); 57] = [
     ("config_set", Who::Administrators),
     ("config_undo", Who::Administrators),
     ("config_wait", Who::Administrators),
+    ("credential_remove", Who::Administrators),
+    ("credential_set", Who::Administrators),
     ("db_list", Who::Everybody),
     ("debug_collect", Who::Administrators),
+    ("device_define", Who::Administrators),
+    ("device_discover", Who::Administrators),
+    ("device_import", Who::Administrators),
+    ("device_list", Who::OrMonitors),
+    ("device_power", Who::Administrators),
+    ("device_remove", Who::Administrators),
+    ("device_set", Who::Administrators),
+    ("device_status", Who::OrMonitors),
+    ("device_trust", Who::Administrators),
+    ("device_undefine", Who::Administrators),
     ("general_settings", Who::Administrators),
     ("group_create", Who::Administrators),
     ("group_delete", Who::Administrators),
@@ -200,7 +214,8 @@ fn every_method_and_every_job_has_a_row() {
         assert_eq!(declared.self_param, own, "{name}");
         if !declared.everyone {
             assert_eq!(declared.users, ["root"], "{name}");
-            assert_eq!(declared.groups, ["root", "exaadm"], "{name}");
+            let more: &[&str] = if *who == Who::OrMonitors { &["monitor"] } else { &[] };
+            assert_eq!(declared.groups, [&["root", "exaadm"], more].concat(), "{name}");
         }
     }
 }
@@ -283,6 +298,7 @@ fn may(who: Who, rank: Rank, about_self: bool) -> bool {
     match who {
         Who::Everybody => true,
         Who::Administrators => rank.administers(),
+        Who::OrMonitors => rank.administers() || rank == Rank::Monitor,
         Who::OrSelf(_) => rank.administers() || about_self,
     }
 }
@@ -382,20 +398,25 @@ fn no_upgrade(rank: Rank) -> u16 {
     }
 }
 
-fn metrics(rank: Rank) -> u16 {
+/// For administrators and monitors.
+fn monitoring(rank: Rank) -> u16 {
     match rank {
         Rank::Plain | Rank::Auditor => 403,
         rank => login(rank),
     }
 }
 
-const DOORS: [HttpDoor; 23] = [
+const DOORS: [HttpDoor; 27] = [
     HttpDoor { method: "POST", path: "/", status: login },
     HttpDoor { method: "POST", path: "/rpc2", status: login },
     HttpDoor { method: "POST", path: "/RPC2", status: login },
     HttpDoor { method: "POST", path: "/rpc", status: login },
     HttpDoor { method: "POST", path: "/rest", status: login },
-    HttpDoor { method: "GET", path: "/metrics", status: metrics },
+    HttpDoor { method: "GET", path: "/metrics", status: monitoring },
+    HttpDoor { method: "GET", path: "/api/v1/status", status: monitoring },
+    HttpDoor { method: "GET", path: "/api/v1/group-list", status: monitoring },
+    HttpDoor { method: "GET", path: "/api/v1/openapi.json", status: login },
+    HttpDoor { method: "POST", path: "/api/v1/status", status: |_| 405 },
     HttpDoor { method: "GET", path: "/master", status: |_| 200 },
     HttpDoor { method: "GET", path: "/master?info_type=name", status: |_| 200 },
     HttpDoor { method: "GET", path: "/is_master", status: |_| 200 },

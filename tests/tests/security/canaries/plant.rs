@@ -32,6 +32,7 @@ impl Planted {
         planted.wrong_places(node);
         planted.heads(node);
         planted.configuration(node);
+        planted.credentials(node);
         planted.certificate(node);
         planted.logins(node);
         planted
@@ -207,6 +208,23 @@ impl Planted {
         let revision = set["result"]["result_revision"].as_u64().unwrap_or(3);
         self.job(node, "config_diff", json!({"from": 1}));
         self.job(node, "config_rollback", json!({"revision": revision, "path": "app/web"}));
+    }
+
+    fn credentials(&mut self, node: &TestNode) {
+        let credential = |secret: Value| json!({"name": "bmc-a", "user": "ops", "secret": secret});
+        for place in ["a credential", "a replaced credential"] {
+            let params = credential(json!(self.secret(place)));
+            let set = self.job(node, "credential_set", params);
+            assert_eq!(set["result"]["result_code"], 0, "{set}");
+        }
+        let params = credential(json!([self.secret("a credential of the wrong type")]));
+        self.job(node, "credential_set", params);
+        let mut params = credential(json!(self.secret("a credential too long for IPMI")));
+        params["ipmi"] = json!(true);
+        self.job(node, "credential_set", params);
+        let params = credential(json!(self.secret("a credential of a dry run")));
+        let call = json!(["credential_set", {"params": params, "dry_run": true}]);
+        self.call(node, "dry run", "job_exec", call);
     }
 
     fn certificate(&mut self, node: &TestNode) {

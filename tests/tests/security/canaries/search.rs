@@ -15,7 +15,7 @@ const UNFOLDED_BYTES_MAX: usize = 64 << 20;
 
 /// What is searched: named bytes.
 #[derive(Default)]
-pub(super) struct Haystack(Vec<(String, Vec<u8>)>);
+pub(crate) struct Haystack(Vec<(String, Vec<u8>)>);
 
 /// The forms of a text: itself, hex, and base64 at each of the three places it can begin.
 fn forms(text: &str) -> Vec<Vec<u8>> {
@@ -46,17 +46,17 @@ fn unfolded(bytes: &[u8]) -> Vec<u8> {
 }
 
 impl Haystack {
-    pub(super) fn add(&mut self, name: &str, bytes: Vec<u8>) {
+    pub(crate) fn add(&mut self, name: &str, bytes: Vec<u8>) {
         self.0.push((name.to_owned(), bytes));
     }
 
     /// The daemon's own log.
-    pub(super) fn add_log(&mut self, node: &TestNode) {
+    pub(crate) fn add_log(&mut self, node: &TestNode) {
         self.add("the daemon's log", std::fs::read(node.log_file()).expect("its log"));
     }
 
     /// Every file below a folder, and what is compressed in it.
-    pub(super) fn add_folder(&mut self, folder: &Path) {
+    pub(crate) fn add_folder(&mut self, folder: &Path) {
         for entry in std::fs::read_dir(folder).expect("a folder") {
             let entry = entry.expect("an entry");
             let (kind, path) = (entry.file_type().expect("its type"), entry.path());
@@ -71,7 +71,7 @@ impl Haystack {
         }
     }
 
-    pub(super) fn finds(&self, text: &str) -> bool {
+    pub(crate) fn finds(&self, text: &str) -> bool {
         let secrets = [("it", text.to_owned())];
         let needles = Needles::of(&secrets);
         self.0.iter().any(|(_, bytes)| !needles.find(bytes).is_empty())
@@ -79,7 +79,7 @@ impl Haystack {
 
     /// Fails if one of these is anywhere, in any form.
     #[track_caller]
-    pub(super) fn holds_none(&self, secrets: &[(&'static str, String)]) {
+    pub(crate) fn holds_none(&self, secrets: &[(&'static str, String)]) {
         let needles = Needles::of(secrets);
         let mut found = Vec::new();
         for (name, bytes) in &self.0 {
@@ -157,9 +157,9 @@ pub(in super::super) fn audit_records(folder: &Path) -> Vec<Value> {
 }
 
 /// What the system shows of a process.
-pub(super) struct Process {
-    pub(super) arguments: String,
-    pub(super) environment: String,
+pub(crate) struct Process {
+    pub(crate) arguments: String,
+    pub(crate) environment: String,
 }
 
 fn shown(pid: u32, file: &str) -> String {
@@ -183,7 +183,7 @@ fn tree(pid: u32) -> Vec<u32> {
 }
 
 /// The daemon's processes, once one of them runs `program`.
-pub(super) fn processes_when_started(daemon: u32, program: &str) -> Vec<Process> {
+pub(crate) fn processes_when_started(daemon: u32, program: &str) -> Vec<Process> {
     let until = Instant::now() + Duration::from_secs(30);
     loop {
         let found: Vec<Process> = tree(daemon)

@@ -1,0 +1,59 @@
+//! OpenIPMI's `ipmi_sim`: a BMC whose machine is a file with the history of its power.
+
+use super::process::Process;
+use super::{Lab, PASSWORD, USER, bmc};
+use std::path::PathBuf;
+use tiebeam_tests::node::read;
+use tiebeam_tests::program::command;
+use tiebeam_tests::run;
+
+/// Whether the simulator and its client are installed.
+pub const PROBE: &[&str] = &["sh", "-c", "command -v ipmi_sim && ipmitool -V"];
+
+/// One controller without sensors.
+const CONTROLLER: &str = "mc_setbmc 0x20
+mc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02 persist_sdr
+mc_enable 0x20
+";
+
+/// The simulator calls this with the file of the power, and `get power` or `set power 0`.
+const CHASSIS: &str = r#"case "$2 $3" in
+"get power") echo "power:$(tail -n 1 "$1")" ;;
+"set power") echo "$4" >>"$1" ;;
+*) exit 1 ;;
+esac"#;
+
+/// A BMC on port 623, which knows cipher suite 3 and not 17.
+pub struct IpmiSim {
+    power_file: PathBuf,
+    _process: Process,
+}
+
+impl IpmiSim {
+    /// Starts the BMC of a machine whose power is on.
+    #[track_caller]
+    pub fn start(lab: &Lab, machine: u32) -> IpmiSim {
+        let (name, address) = (format!("ipmi-{machine}"), bmc(machine));
+        let power_file = lab.write(&format!("{name}/power"), "1\n");
+        let chassis = lab.write(&format!("{name}/chassis"), CHASSIS);
+        let settings = format!(
+            "name \"bmc\"\nset_working_mc 0x20\n\
+             startlan 1\naddr {address} 623\npriv_limit admin\nallowed_auths_admin md5\n\
+             guid a123456789abcdefa1234567{machine:08x}\nendlan\n\
+             chassis_control \"/bin/sh {chassis} {power_file}\"\n\
+             user 2 true \"{USER}\" \"{PASSWORD}\" admin 10 md5\n"
+        );
+        let settings = lab.write(&format!("{name}/lan.conf"), &settings);
+        let controller = lab.write(&format!("{name}/bmc.emu"), CONTROLLER);
+        let mut sim = command("ipmi_sim", &["-n", "-c", &settings, "-f", &controller, "-s", &name]);
+        let place = format!("{address}:623");
+        let listens = |_: &Process| run(&mut command("ss", &["-uln"]), "").ok().contains(&place);
+        let process = lab.inside(|| Process::start(lab, &name, &mut sim).ready_when(listens));
+        IpmiSim { power_file: power_file.into(), _process: process }
+    }
+
+    /// Every request to set the power so far: true for on.
+    pub fn switched(&self) -> Vec<bool> {
+        read(&self.power_file).lines().skip(1).map(|line| line == "1").collect()
+    }
+}

@@ -1,0 +1,107 @@
+//! Slurm with munge: a controller, and a `slurmd` for each machine that is alive.
+//!
+//! All of them run on the members' side, where the machines differ by their ports.
+
+use super::process::Process;
+use super::{Lab, eventually};
+use std::net::TcpStream;
+use std::process::Command;
+use tiebeam_tests::program::command;
+use tiebeam_tests::run;
+
+/// Whether Slurm and munge are installed.
+pub const PROBE: &[&str] = &[
+    "sh",
+    "-c",
+    "for p in munged mungekey slurmctld slurmd sinfo scontrol; do command -v $p || exit; done",
+];
+/// Slurm's configuration, below the lab's folder.
+pub const CONFIGURATION: &str = "slurm/slurm.conf";
+const CONTROLLER_PORT: u16 = 6817;
+
+/// A scheduler with the machines `n0001`, `n0002`, …, each of them in two partitions.
+pub struct Slurm {
+    configuration: String,
+    controller: Process,
+    _others: Vec<Process>,
+}
+
+fn configuration(folder: &str, machines: u32) -> String {
+    let mut text = format!(
+        "ClusterName=lab\nSlurmctldHost=localhost(127.0.0.1)\nSlurmctldPort={CONTROLLER_PORT}\n\
+         SlurmUser=root\nAuthType=auth/munge\nAuthInfo=socket={folder}/munge.socket\n\
+         StateSaveLocation={folder}\nSlurmdSpoolDir={folder}/spool-%n\n\
+         SlurmctldPidFile={folder}/controller.pid\nSlurmdPidFile={folder}/%n.pid\n\
+         ProctrackType=proctrack/linuxproc\nTaskPlugin=task/none\nMpiDefault=none\n\
+         MailProg=/bin/true\nSlurmdParameters=config_overrides\n"
+    );
+    for machine in 1..=machines {
+        let port = 7000 + machine;
+        text += &format!("NodeName=n{machine:04} NodeAddr=127.0.0.1 Port={port}\n");
+    }
+    text + "PartitionName=batch Nodes=ALL Default=YES\nPartitionName=long Nodes=ALL\n"
+}
+
+fn program(configuration: &str, name: &str, arguments: &[&str]) -> Command {
+    let mut program = command(name, arguments);
+    program.env("SLURM_CONF", configuration);
+    program
+}
+
+#[track_caller]
+fn start_munge(lab: &Lab, folder: &str) -> Process {
+    run(&mut command("mungekey", &["--keyfile", &format!("{folder}/munge.key-file")]), "").ok();
+    let files = ["key-file", "socket", "pid-file", "seed-file"];
+    let mut munged =
+        command("munged", &files.map(|file| format!("--{file}={folder}/munge.{file}")));
+    Process::start(lab, "munged", munged.args(["--foreground", "--force"]))
+        .ready_when(|_| lab.folder.join("slurm/munge.pid-file").exists())
+}
+
+impl Slurm {
+    /// Starts a scheduler for so many machines; returns when those that are alive are idle.
+    #[track_caller]
+    pub fn start(lab: &Lab, machines: u32, alive: &[&str]) -> Slurm {
+        let folder = lab.folder.join("slurm").display().to_string();
+        let configuration = lab.write(CONFIGURATION, &configuration(&folder, machines));
+        // With version 2 of control groups, `slurmd` would ask systemd for one.
+        lab.write("slurm/cgroup.conf", "CgroupPlugin=cgroup/v1\n");
+        let mut others = vec![start_munge(lab, &folder)];
+        let mut slurmctld = program(&configuration, "slurmctld", &["-D", "-c"]);
+        let controller = Process::start(lab, "slurmctld", &mut slurmctld)
+            .ready_when(|_| TcpStream::connect(("127.0.0.1", CONTROLLER_PORT)).is_ok());
+        for name in alive {
+            let mut slurmd = program(&configuration, "slurmd", &["-D", "-N", name]);
+            others.push(Process::start(lab, &format!("slurmd-{name}"), &mut slurmd));
+        }
+        let slurm = Slurm { configuration, controller, _others: others };
+        alive.iter().for_each(|name| slurm.wait_for(name, "idle"));
+        slurm
+    }
+
+    /// What `sinfo` says of a machine: its state, once for each partition.
+    #[track_caller]
+    pub fn states(&self, name: &str) -> Vec<String> {
+        let mut sinfo = program(&self.configuration, "sinfo", &["-hN", "-o", "%T", "-n", name]);
+        run(&mut sinfo, "").ok().lines().map(str::to_owned).collect()
+    }
+
+    /// Waits until a machine has this state.
+    #[track_caller]
+    pub fn wait_for(&self, name: &str, state: &str) {
+        eventually(&format!("{name} is {state}"), || (self.states(name)[0] == state).then_some(()));
+    }
+
+    /// Sets machines to a state such as `drain`.
+    #[track_caller]
+    pub fn update(&self, names: &str, state: &str, reason: &str) {
+        let mut scontrol = program(&self.configuration, "scontrol", &["update"]);
+        scontrol.arg(format!("nodename={names}")).arg(format!("state={state}"));
+        run(scontrol.arg(format!("reason={reason}")), "").ok();
+    }
+
+    /// From now on the controller accepts and says nothing.
+    pub fn freeze(&self) {
+        self.controller.freeze();
+    }
+}

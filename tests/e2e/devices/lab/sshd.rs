@@ -1,0 +1,81 @@
+//! OpenSSH's daemon, with keys that exist only in the lab's folder.
+
+use super::Lab;
+use super::process::Process;
+use serde_json::{Value, json};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use tiebeam_tests::node::read;
+use tiebeam_tests::program::command;
+use tiebeam_tests::{TestNode, run};
+
+/// Whether OpenSSH is installed.
+pub const PROBE: &[&str] = &["sh", "-c", "test -x /usr/sbin/sshd && ssh -V"];
+/// The name of the key that every daemon lets in.
+pub const KEY: &str = "ssh-a";
+
+/// The file of the private key of this name, which is made at the first call.
+#[track_caller]
+fn key_file(lab: &Lab, name: &str) -> PathBuf {
+    let file = lab.folder.join(name);
+    if !file.exists() {
+        run(command("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&file), "").ok();
+    }
+    file
+}
+
+/// Stores the private key of this name as a credential, and gives its text.
+#[track_caller]
+pub fn store_key(lab: &Lab, node: &TestNode, name: &str) -> String {
+    let key = read(&key_file(lab, name));
+    node.output("credential_set", json!({"name": name, "user": "root", "secret": key}));
+    key
+}
+
+/// The field `ssh` of a device that is entered with [`KEY`].
+pub fn login() -> Value {
+    json!({"user": "root", "credential": KEY})
+}
+
+/// A daemon on port 22.
+pub struct Sshd(Process);
+
+impl Sshd {
+    /// Starts a daemon with a new host key. The unspecified address stands for all machines.
+    #[track_caller]
+    pub fn start(lab: &Lab, address: Ipv4Addr) -> Sshd {
+        Sshd::start_with(lab, address, "")
+    }
+
+    /// As [`Sshd::start`], with one more line of settings.
+    #[track_caller]
+    pub fn start_with(lab: &Lab, address: Ipv4Addr, line: &str) -> Sshd {
+        // The daemon insists on this empty folder, which its unit would make.
+        std::fs::create_dir_all("/run/sshd").expect("root may make it");
+        let name = format!("sshd-{address}");
+        let _ = std::fs::remove_file(lab.folder.join(&name));
+        // With another HOME the shell reads no start-up file of whoever runs the tests.
+        let settings = format!(
+            "ListenAddress {address}\nHostKey {}\nAuthorizedKeysFile {}.pub\nSetEnv HOME={}\n\
+             PidFile none\nAuthenticationMethods publickey\nStrictModes no\nUsePAM no\n\
+             PermitUserRC no\nMaxStartups 1000\n{line}\n",
+            key_file(lab, &name).display(),
+            key_file(lab, KEY).display(),
+            lab.folder.display(),
+        );
+        let settings = lab.write(&format!("{name}.conf"), &settings);
+        let mut sshd = command("/usr/sbin/sshd", &["-D", "-e", "-f", &settings]);
+        let process = lab.inside(|| Process::start(lab, &name, &mut sshd));
+        Sshd(process.ready_when(|process| process.printed().contains("Server listening")))
+    }
+
+    /// How many logins have worked.
+    pub fn logins(&self) -> usize {
+        self.0.printed().matches("Accepted publickey").count()
+    }
+
+    /// From now on the daemon accepts and says nothing.
+    pub fn freeze(&self) {
+        self.0.freeze();
+    }
+}

@@ -1,0 +1,228 @@
+//! The routes below `/api/v1`, asked with curl.
+
+use super::lab::redfish::Redfish;
+use super::lab::slurm::{self, Slurm};
+use super::lab::sshd::{self, Sshd};
+use super::lab::{Lab, host, with_bmc};
+use super::{Rows, eventually, has, mentions, set, trust};
+use serde_json::json;
+use tiebeam_tests::cluster::TestCluster;
+use tiebeam_tests::program::command;
+use tiebeam_tests::{Login, Reply, TestNode, run};
+
+/// Arguments of curl for a user in `monitor`, and for one without rights.
+const MONITOR: [&str; 2] = ["-u", "mona:mona-has-a-password"];
+const PLAIN: [&str; 2] = ["-u", "paul:paul-has-a-password"];
+/// Why `n0002` is drained.
+const REASON: &str = "<b>fan</b> &amp; <script>psu</script>";
+/// Stands for the id of a job of the monitor.
+const JOB: &str = "<id>";
+
+/// Each route, a path like it that names something unknown, and a part of the answer.
+const ROUTES: [(&str, &str, &str); 11] = [
+    ("/status?groups=r1&checks=ping,ipmi", "/status?groups=r9", r#""power":"on""#),
+    ("/status/ipmi-reachable", "/status/nothing", r#""bmc":"ok""#),
+    ("/status-ping?g=r1", "/status-nothing", r#""echo":"ok""#),
+    ("/status/n0002", "/status/n0009", r#""slurm":"drained""#),
+    ("/df", "/df?h=n0009", r#""df:/dev":"#),
+    ("/df/tmp", "/df/tmp?g=r9", r#""df:/tmp":"#),
+    ("/hostinfo?h=n0001", "/hostinfo?h=n0009", r#""uptime":"#),
+    ("/sinfo", "/sinfo/nothing", r#""since":"20"#),
+    ("/group-list", "/group-list/nothing", r#""devices":"n[0001-0002]""#),
+    ("/jobs/<id>", "/jobs/11.999999", r#""status":"COMPLETE""#),
+    ("/openapi.json", "/openapi.yaml", r#""openapi":"3.1"#),
+];
+
+/// Members, and two machines that are up, of which the second is drained.
+struct Site {
+    cluster: TestCluster,
+    master: usize,
+    job: String,
+    bmcs: [Redfish; 2],
+    slurm: Slurm,
+    _sshds: [Sshd; 2],
+    /// Behind the others, so that it goes when they have gone.
+    lab: Lab,
+}
+
+impl Site {
+    #[track_caller]
+    fn start(members: usize) -> Option<Site> {
+        let lab = Lab::open(&[sshd::PROBE, slurm::PROBE, &["curl", "-V"], &["w3m", "-version"]])?;
+        let slurm = Slurm::start(&lab, 2, &["n0001", "n0002"]);
+        slurm.update("n0002", "drain", REASON);
+        let bmcs = [1, 2].map(|machine| Redfish::start(&lab, machine));
+        let _sshds = [1, 2].map(|machine| Sshd::start(&lab, host(machine)));
+        let cluster = lab.members(members);
+        let master = cluster.master();
+        let node = &cluster.nodes[master];
+        node.user("paul", 1002, "exausers");
+        let result = node.exec_as(&node.user("mona", 1001, "monitor"), "device_list", json!({}));
+        let job = result["result_jobid"].as_str().expect("an id").to_owned();
+        sshd::store_key(&lab, node, sshd::KEY);
+        set(node, "n0001", with_bmc(1, "redfish"));
+        set(node, "n0002", with_bmc(2, "redfish"));
+        let fields = json!({"ssh": sshd::login(), "scheduler": "slurm", "groups": ["r1"],
+                            "checks": ["df:/dev"]});
+        set(node, "all", fields);
+        trust(node, "all");
+        Some(Site { cluster, master, job, bmcs, slurm, _sshds, lab })
+    }
+
+    /// The member that curl asks: a follower, if there is one.
+    fn asked(&self) -> &TestNode {
+        &self.cluster.nodes[(self.master + 1) % self.cluster.nodes.len()]
+    }
+
+    #[track_caller]
+    fn curl(&self, path: &str, arguments: &[&str]) -> Reply {
+        let url = format!("{}/api/v1{}", self.asked().url, path.replace(JOB, &self.job));
+        let mut curl = command("curl", &["-q", "-sSig", "--noproxy", "*", "-m", "90", &url]);
+        let text = run(curl.arg("--cacert").arg(&self.asked().ca_file).args(arguments), "").ok();
+        let (head, body) = text.split_once("\r\n\r\n").expect("a head");
+        let status = head.split(' ').nth(1).and_then(|word| word.parse().ok()).expect("a status");
+        let headers = head.lines().filter_map(|line| line.split_once(": "));
+        let headers = headers.map(|(name, value)| (name.to_lowercase(), value.to_owned()));
+        Reply { status, headers: headers.collect(), body: body.into() }
+    }
+
+    /// A request that must get this status. Prints its transcript.
+    #[track_caller]
+    fn expect(&self, status: u16, path: &str, arguments: &[&str]) -> Reply {
+        let reply = self.curl(path, arguments);
+        let quote = |word: &&str| match word.contains(' ') {
+            true => format!("'{word}' "),
+            false => format!("{word} "),
+        };
+        let shown: String = arguments.iter().map(quote).collect();
+        let body = reply.text().replace('\n', " ");
+        println!("$ curl {shown}/api/v1{path}\n{} {body:.200}", reply.status);
+        assert_eq!(reply.status, status, "{path}: {body}");
+        reply
+    }
+
+    /// As [`Site::expect`], for the monitor.
+    #[track_caller]
+    fn monitor_gets(&self, status: u16, path: &str, arguments: &[&str]) -> Reply {
+        self.expect(status, path, &[&MONITOR, arguments].concat())
+    }
+
+    /// The statuses of one route while there is a master.
+    fn statuses(&self, (path, unknown, part): (&str, &str, &str)) -> [u16; 7] {
+        let good = self.monitor_gets(200, path, &[]);
+        mentions(&good.json(), part);
+        let wrong = self.monitor_gets(400, path, &["-G", "-d", "colour=red"]);
+        has(&wrong.json()["error"]["data"], json!({"field": "colour"}));
+        let without_right = match path {
+            // The job of another user looks like none.
+            "/jobs/<id>" => 404,
+            "/openapi.json" => 200,
+            _ => 403,
+        };
+        let anonymous = self.expect(401, path, &[]);
+        let plain = self.expect(without_right, path, &PLAIN);
+        let foreign = self.monitor_gets(403, path, &["-H", "Origin: https://other.invalid"]);
+        let missing = self.monitor_gets(404, unknown, &[]);
+        let put = self.monitor_gets(405, path, &["-X", "PUT"]);
+        assert_eq!(put.header("allow"), Some("GET, HEAD, OPTIONS"));
+        [good, wrong, anonymous, plain, foreign, missing, put].map(|reply| reply.status)
+    }
+}
+
+#[test]
+fn every_route_answers_with_every_status_on_a_follower() {
+    let Some(mut site) = Site::start(2) else { return };
+    let statuses = ROUTES.map(|route| site.statuses(route));
+    site.monitor_gets(200, "/status", &["--head"]);
+    site.monitor_gets(200, "/status", &["-X", "OPTIONS"]);
+    site.slurm.freeze();
+    site.monitor_gets(502, "/sinfo?max_age_s=0", &[]);
+
+    site.cluster.nodes[site.master].kill9();
+    let is_alone = || site.asked().get(&Login::None, "/master").status == 503;
+    eventually("the follower misses its master", || is_alone().then_some(()));
+    // Side by side, because each request waits some seconds for an election.
+    let ask = |path| site.monitor_gets(if path == "/openapi.json" { 200 } else { 503 }, path, &[]);
+    let alone = std::thread::scope(|scope| {
+        let asking = ROUTES.map(|(path, ..)| scope.spawn(move || ask(path)));
+        asking.map(|one| one.join().expect("the status is right"))
+    });
+    let mut matrix = format!("{:35}", "");
+    for title in ["good", "wrong", "no login", "no right", "origin", "unknown", "PUT", "no master"]
+    {
+        matrix += &format!("{title:>10}");
+    }
+    for (((path, ..), statuses), alone) in ROUTES.into_iter().zip(statuses).zip(alone) {
+        matrix += &format!("\n{path:35}");
+        matrix.extend(statuses.iter().chain([&alone.status]).map(|status| format!("{status:>10}")));
+    }
+    println!("{matrix}");
+}
+
+#[test]
+fn the_table_comes_as_json_as_text_and_as_a_page() {
+    let Some(site) = Site::start(1) else { return };
+    let rows = |path: &str| Rows::from_list(&site.monitor_gets(200, path, &[]).json());
+    assert_eq!(rows("/status").devices(), ["n0002", "n0001"], "the worst comes first");
+    assert_eq!(rows("/status?sort=device").devices(), ["n0001", "n0002"]);
+    assert_eq!(rows("/status?sort=-slurm").devices(), ["n0001", "n0002"]);
+    assert_eq!(rows("/sinfo").devices(), ["n0002"]);
+    assert!(rows("/status/df_tmp").row("n0001")["df:/tmp"].is_number());
+
+    let shows_the_row = |text: &str| {
+        println!("{text}");
+        let words: Vec<&str> = text.split_whitespace().collect();
+        mentions(&words.join(" "), "n0002 up on ok");
+        mentions(&words.join(" "), &format!("drained {REASON} n0001 up on ok"));
+    };
+    shows_the_row(&site.monitor_gets(200, "/status?format=text", &[]).text());
+    shows_the_row(&site.monitor_gets(200, "/status", &["-H", "Accept: text/plain"]).text());
+
+    // What a browser sends when it follows a link on another site's page.
+    let link = [
+        ["-H", "Accept: text/html,application/xhtml+xml,*/*;q=0.8"],
+        ["-H", "Sec-Fetch-Site: cross-site"],
+        ["-H", "Sec-Fetch-Mode: navigate"],
+        ["-H", "Sec-Fetch-Dest: document"],
+    ];
+    let challenge = site.expect(401, "/status", link.as_flattened());
+    mentions(&challenge.header("www-authenticate").expect("a challenge"), "Basic realm=");
+    let page = site.monitor_gets(200, "/status", link.as_flattened());
+    mentions(&page.header("content-type").expect("a type"), "text/html");
+    assert!(!page.text().contains("<script"), "{}", page.text());
+    let mut w3m = command("w3m", &["-dump", "-T", "text/html", "-cols", "200"]);
+    shows_the_row(&run(w3m.env("HOME", &site.lab.folder), &page.text()).ok());
+}
+
+/// Runs a recorded job, and gives its number and the configuration's revision.
+fn job_and_revision(node: &TestNode) -> (u64, u64) {
+    let result = node.exec("cluster_info", json!({}));
+    let number = result["result_jobid"].as_str().and_then(|id| id.split_once('.')?.1.parse().ok());
+    number.zip(result["result_output"]["revision"].as_u64()).expect("two numbers")
+}
+
+#[test]
+fn a_get_changes_nothing() {
+    let Some(site) = Site::start(1) else { return };
+    let master = &site.cluster.nodes[site.master];
+    let not_pinned = Redfish::start(&site.lab, 3);
+    set(master, "n0003", with_bmc(3, "redfish"));
+    let (job, revision) = job_and_revision(master);
+    site.bmcs.iter().for_each(|bmc| bmc.firmware().requests.clear());
+
+    for path in ROUTES.map(|(path, ..)| path).into_iter().chain(["/status"]) {
+        assert_eq!(site.curl(path, &MONITOR).status, 200, "{path}");
+    }
+    let admin = ["-u", &format!("admin:{}", master.password)];
+    for (status, path) in [(200, "/status"), (400, "/status/power?to=off"), (404, "/device_power")]
+    {
+        assert_eq!(site.curl(path, &admin).status, status, "{path}");
+    }
+
+    assert_eq!(job_and_revision(master), (job + 1, revision));
+    assert!(not_pinned.firmware().passwords.is_empty());
+    for bmc in &site.bmcs {
+        let requests = bmc.firmware().requests.clone();
+        assert!(!requests.is_empty() && requests.iter().all(|(method, _)| method == "GET"));
+    }
+}
