@@ -15,7 +15,8 @@ const OPERATING: &str = "daemon/docs/operating.md";
 const API: &str = "daemon/docs/api.md";
 const MONITORING: &str = "daemon/docs/monitoring.md";
 /// The documents, from the root.
-const DOCUMENTS: [&str; 15] = [
+const DOCUMENTS: [&str; 16] = [
+    "daemon/docs/acts.md",
     "daemon/docs/devices.md",
     "README.md",
     "CHANGELOG.md",

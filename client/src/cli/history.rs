@@ -48,6 +48,9 @@ struct Filter {
     /// Only jobs that this node ran as master, or a command of
     #[arg(long, value_name = "ID")]
     node: Option<u32>,
+    /// Only acts on this device, and changes of its entry
+    #[arg(long, value_name = "NAME")]
+    device: Option<String>,
     /// Only ok, failed, declined, cancelled, timeout, conflict or indeterminate
     #[arg(long, value_name = "OUTCOME")]
     outcome: Option<String>,
@@ -123,6 +126,7 @@ impl Filter {
             ("name", json!(self.name)),
             ("user", json!(self.by)),
             ("node", json!(self.node)),
+            ("device", json!(self.device)),
             ("outcome", json!(self.outcome)),
             ("stage", json!(self.stage)),
             ("since", json!(time(&self.since)?)),

@@ -165,7 +165,7 @@ pub fn check_kwargs(declaration: &Declaration, kwargs: &Kwargs) -> Result<(), Rp
     if kwargs.volatile && (declaration.always_recorded || kwargs.dry_run) {
         return Err(invalid("volatile", "this call always leaves a record"));
     }
-    if kwargs.dry_run && declaration.kind == Kind::Act {
+    if kwargs.dry_run && declaration.kind == Kind::Act && !declaration.previews {
         return Err(RpcError::not_in_this_version("dry_run"));
     }
     if kwargs.deadline_s == Some(0) {

@@ -3,6 +3,7 @@
 //! A declaration is static. Nothing of it is needed by apply: what depends on it is evaluated at
 //! submission and travels in the entry.
 
+use crate::act::Scope;
 use crate::lock::Lock;
 use crate::state::State;
 use serde_json::{Map, Value, json};
@@ -144,6 +145,15 @@ pub enum Way {
     Long,
 }
 
+/// A caller at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Principal<'a> {
+    /// The user.
+    pub user: &'a str,
+    /// Cluster time. State's own stands still while the cluster is idle, and permits expire.
+    pub clock_us: u64,
+}
+
 /// A job's declaration.
 #[derive(Clone, Copy)]
 pub struct Declaration {
@@ -183,7 +193,11 @@ pub struct Declaration {
     pub precheck: fn(&Params) -> Result<(), RpcError>,
     /// What State says against a call, such as an unknown name. Asked after the caller's rights,
     /// and not for a repeated `request_id`. State may change before the job runs.
-    pub state_check: fn(&State, &Params) -> Result<(), RpcError>,
+    pub state_check: fn(&State, Principal<'_>, &Params) -> Result<(), RpcError>,
+    /// Of a job that permits may allow: which ones cover a call.
+    pub scope: Option<fn(&State, Principal<'_>, &Params) -> Scope>,
+    /// Whether a job that acts knows `dry_run`. Any other one would act.
+    pub previews: bool,
     /// The version that brought it.
     pub since: &'static str,
     /// The feature level from which on it is there.
@@ -225,7 +239,9 @@ impl Declaration {
         always_recorded: false,
         conceal: nothing_more,
         precheck: nothing_wrong,
-        state_check: |_, _| Ok(()),
+        state_check: |_, _, _| Ok(()),
+        scope: None,
+        previews: false,
         since: "0.1.0",
         since_level: 1,
     };

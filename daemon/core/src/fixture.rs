@@ -72,6 +72,7 @@ pub fn command_ended(result: &str) -> Body {
 /// That job 1 begins its command `run-n<node>` on this node.
 pub fn intent(node: u32) -> Body {
     Body::Intent(Intent {
+        terms: crate::act::Terms::default(),
         job: 1,
         key: format!("run-n{node}"),
         node,

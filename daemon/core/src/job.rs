@@ -1,10 +1,11 @@
 //! A live job: its record so far and what the pipeline needs beside it.
 
+use crate::act::Terms;
 use crate::lock::Lock;
 use crate::proposal::{Needs, Submission};
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_proto::outcome::{IllegalMove, Move};
 use tiebeam_proto::record::{self, JobRecord, ResultRecord, Scheduling, Stages};
@@ -36,7 +37,7 @@ pub struct Job {
     /// Its commands that have an intent, in the order of their intents.
     pub commands: Vec<Command>,
     /// Recorded inputs of the job function.
-    pub recorded: BTreeMap<String, Value>,
+    pub recorded: OrdMap<String, Value>,
 }
 
 /// A command that has an intent.
@@ -59,6 +60,9 @@ pub struct Command {
     /// Whether its node was removed before its end was known.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
+    /// What is special about a command of an act.
+    #[serde(default, skip_serializing_if = "Terms::are_usual")]
+    pub terms: Terms,
 }
 
 /// Why a job's function cannot have a command.
@@ -68,6 +72,8 @@ pub enum Refusal {
     NotRun(String),
     /// Its node fell silent after the intent, and nobody knows what became of the command there.
     Silent(String),
+    /// The caller has lost the right.
+    Denied(String),
     /// The job was cancelled.
     Cancelled(String),
     /// Its deadline passed before the command began.
@@ -136,7 +142,7 @@ impl Job {
             change_index: None,
             cancel: None,
             commands: Vec::new(),
-            recorded: BTreeMap::new(),
+            recorded: OrdMap::new(),
         }
     }
 
@@ -183,6 +189,12 @@ impl Job {
     /// deadline had passed by that node's clock.
     pub fn was_stopped(&self) -> bool {
         self.record.commands.iter().any(|command| command.result == "cancelled")
+    }
+
+    /// Commands that expire and have no definite end yet, each with its place.
+    pub fn unsettled_requests(&self) -> impl Iterator<Item = (usize, &Command)> {
+        let expiring = self.commands.iter().enumerate().filter(|(_, one)| one.terms.expires);
+        expiring.filter(|(at, _)| !self.record.commands[*at].is_definite())
     }
 
     /// Commands that have an intent and no end.

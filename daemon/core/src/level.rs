@@ -18,8 +18,10 @@ pub const PER_NODE: u32 = 2;
 pub const RECORDED: u32 = 3;
 /// From this level on the configuration has the sections of devices.
 pub const DEVICES: u32 = 4;
+/// From this level on there are permits and advice, and requests to devices expire.
+pub const ACTS: u32 = 5;
 /// One level more than the newest: that of the build for tests of upgrades.
-pub const NEXT: u32 = DEVICES + 1;
+pub const NEXT: u32 = ACTS + 1;
 
 /// The newest feature level that this version supports. The feature `next-level` makes a build that
 /// stands for the next version, so that tests can upgrade to it. The shipped program has no such

@@ -10,6 +10,7 @@
 //! this crate's manifest bans the ways around that. Within apply a broken assumption panics: the
 //! node stops rather than diverge.
 
+pub mod act;
 pub mod admit;
 pub mod apply;
 pub mod commit;
@@ -26,6 +27,7 @@ pub mod lock;
 pub mod member;
 pub mod notice;
 pub mod path;
+pub mod permit;
 pub mod proposal;
 pub mod requests;
 pub mod schedule;

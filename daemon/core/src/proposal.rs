@@ -8,9 +8,11 @@
 //! The log has JSON: values are JSON already, fields can be added with defaults, and a person can
 //! read an entry.
 
+use crate::act::{Scope, Terms};
 use crate::lock::Lock;
 use crate::member::{JoinToken, MemberChange, MemberStep};
 use crate::notice::Notice;
+use crate::permit::Permit;
 use crate::told::Told;
 use crate::tree::Hash;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -61,6 +63,9 @@ pub struct Needs {
     /// Whether every user may.
     #[serde(default)]
     pub everyone: bool,
+    /// Of a call on devices: the permits that cover it, and its act.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Box<Scope>>,
 }
 
 /// An idempotency key and what it was used for.
@@ -184,6 +189,18 @@ pub enum Write {
         /// By how many microseconds it is off.
         off_us: i64,
     },
+    /// Issues a permit.
+    Permit {
+        /// Its number.
+        id: u64,
+        /// What it allows.
+        permit: Box<Permit>,
+    },
+    /// Ends a permit.
+    PermitRevoke {
+        /// Its number.
+        id: u64,
+    },
 }
 
 /// A secret in a result that can be derived again.
@@ -293,6 +310,9 @@ pub struct Intent {
     pub deadline_us: u64,
     /// When it was decided.
     pub time: Time,
+    /// What is special about a command of an act.
+    #[serde(default, skip_serializing_if = "Terms::are_usual")]
+    pub terms: Terms,
 }
 
 /// What became of a command.
@@ -400,6 +420,28 @@ bodies! {
     Notice(Notice) = 18,
     /// What a node saw by itself.
     Told(Told) = 19,
+    /// The time of a request to a device is over.
+    Expire(Expire) = 20,
+    /// A running job takes one more lock, if that is free.
+    Acquire(Acquire) = 21,
+}
+
+/// The end of a request that nobody has reported.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Expire {
+    /// The job's sequence number.
+    pub job: u64,
+    /// The command's key.
+    pub key: String,
+}
+
+/// A lock that a job needs only for its last steps.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Acquire {
+    /// The job's sequence number.
+    pub job: u64,
+    /// Held until the job ends.
+    pub lock: Lock,
 }
 
 /// The scheduler's decision.

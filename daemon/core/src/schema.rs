@@ -27,7 +27,7 @@ pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
 ];
 
 /// The sections that describe devices. Their jobs check their rules, so a new rule needs no level.
-pub const DEVICE_SECTIONS: [&str; 4] = ["credentials", "devices", "profiles", "programs"];
+pub const DEVICE_SECTIONS: [&str; 5] = ["advice", "credentials", "devices", "profiles", "programs"];
 
 /// Why a configuration is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,7 +66,7 @@ pub fn check(
     for section in &touched {
         match section.as_str() {
             "users" | "groups" | "nodes" | "settings" | "ssl" | "cluster" | "app" | "schemas" => {}
-            other if level >= crate::level::DEVICES && DEVICE_SECTIONS.contains(&other) => {}
+            other if DEVICE_SECTIONS.contains(&other) && level >= since_level(other) => {}
             other => {
                 return Err(violation(&Path::root(), format!("there is no section {other:?}")));
             }
@@ -81,6 +81,10 @@ pub fn check(
         crate::level::check_app(new, level)?;
     }
     Ok(())
+}
+
+fn since_level(device_section: &str) -> u32 {
+    if device_section == "advice" { crate::level::ACTS } else { crate::level::DEVICES }
 }
 
 fn sections_of(changed: &str, new: &Tree) -> Vec<String> {

@@ -6,6 +6,7 @@
 use crate::job::Job;
 use crate::lock::{Lock, LockSet};
 use crate::path::{Path, path};
+use crate::permit::Permits;
 use crate::proposal::Needs;
 use crate::requests::RequestIds;
 use crate::tree::{Hash, Node, Tree};
@@ -196,6 +197,12 @@ pub struct State {
     /// Tokens with which nodes may join, by id.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub join_tokens: OrdMap<Arc<str>, crate::member::JoinToken>,
+    /// Rights to act on devices.
+    #[serde(default, skip_serializing_if = "Permits::never_had_any")]
+    pub permits: Permits,
+    /// The last acts, by device.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub acts: OrdMap<Arc<str>, Vec<crate::act::PastAct>>,
     /// Password hashes by user.
     pub credentials: OrdMap<Arc<str>, Credential>,
     /// Tokens that ended early, with the cluster time at which they would have ended. Their ids
@@ -239,6 +246,8 @@ pub enum Rule<'a> {
     Caller,
     /// A group of the caller's may.
     Group(&'a str),
+    /// The permit with this number covers the call.
+    Permit(u64),
 }
 
 impl Rule<'_> {
@@ -249,6 +258,7 @@ impl Rule<'_> {
             Rule::User(user) => format!("user {user}"),
             Rule::Caller => "self".to_owned(),
             Rule::Group(group) => format!("group {group}"),
+            Rule::Permit(id) => format!("permit {id}"),
         }
     }
 }
@@ -260,6 +270,7 @@ impl fmt::Display for Rule<'_> {
             Rule::User(user) => write!(out, "user {user} is allowed"),
             Rule::Caller => out.write_str("it is about the caller"),
             Rule::Group(group) => write!(out, "group {group} is allowed"),
+            Rule::Permit(id) => write!(out, "permit {id} allows it"),
         }
     }
 }
@@ -350,8 +361,9 @@ impl State {
             return Ok(Rule::Caller);
         }
         let is_in = |allowed: &&String| self.groups_of(user).any(|group| group == **allowed);
-        match needs.groups.iter().find(is_in) {
-            Some(group) => Ok(Rule::Group(group)),
+        let permit = || self.permit_for(user, needs.scope.as_ref()?).map(Rule::Permit);
+        match needs.groups.iter().find(is_in).map(|group| Rule::Group(group)).or_else(permit) {
+            Some(rule) => Ok(rule),
             None => Err(Denied::NotAllowed { user: user.to_owned(), allowed: allowed_text(needs) }),
         }
     }
@@ -383,6 +395,9 @@ fn allowed_text(needs: &Needs) -> String {
     allowed.extend(needs.groups.iter().map(|group| format!("group {group}")));
     if needs.self_user.is_some() {
         allowed.push("the user it is about".to_owned());
+    }
+    if needs.scope.is_some() {
+        allowed.push("holders of a valid permit that covers the whole call".to_owned());
     }
     allowed.join(", ")
 }

@@ -2,14 +2,18 @@
 
 use crate::address::{Address, is_word};
 use crate::condition::Condition;
+use crate::ladder::{self, Rung};
+use crate::outlet::Pdu;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use tiebeam_core::act::KEPT_MAX;
 use tiebeam_proto::RpcError;
 
 /// Fields that describe one machine, and so stand in no profile.
-pub const OWN_FIELDS: [&str; 7] = ["also", "groups", "is", "labels", "node", "pins", "profile"];
+pub const OWN_FIELDS: [&str; 9] =
+    ["also", "groups", "held", "is", "labels", "node", "outlets", "pins", "profile"];
 
 /// The fields of a device or profile. `daemon/docs/devices.md` says what each one means.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -20,17 +24,38 @@ pub struct Entry {
     pub also: Vec<String>,
     pub bmc: Option<BmcEntry>,
     pub checks: Vec<String>,
-    pub down_s: Option<u16>,
+    down_s: Option<u16>,
     pub groups: Vec<String>,
+    pub held: Option<Hold>,
     pub is: Identity,
     pub labels: BTreeMap<String, String>,
+    pub ladder: Option<Vec<Rung>>,
     pub node: Option<u32>,
+    pub outlets: Vec<String>,
+    pub pdu: Option<Pdu>,
+    per_day: Option<usize>,
     pub pins: Pins,
     pub profile: Option<String>,
     pub scheduler: Option<Scheduler>,
     pub ssh: Option<SshEntry>,
+    up_s: Option<u16>,
     pub via: Option<Value>,
     pub want: BTreeMap<String, Condition>,
+}
+
+/// A person's claim on a device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// The one user who may still act.
+    pub by: String,
+    /// In that user's words.
+    pub why: String,
+}
+
+impl std::fmt::Display for Hold {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "held by {}: {}", self.by, crate::cell::line(&self.why))
+    }
 }
 
 /// The workload manager that knows a device.
@@ -60,6 +85,8 @@ pub struct BmcEntry {
 pub struct SshEntry {
     user: Option<String>,
     port: Option<u16>,
+    reboot: Vec<String>,
+    boot_id: Vec<String>,
     /// The name of the private key.
     pub credential: Option<String>,
 }
@@ -76,6 +103,14 @@ pub enum Protocol {
 }
 
 impl Protocol {
+    /// The word in entries and results.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Protocol::Redfish => "redfish",
+            Protocol::Ipmi => "ipmi",
+        }
+    }
+
     /// The port of an address that names none.
     pub const fn port(self) -> u16 {
         match self {
@@ -156,6 +191,12 @@ pub struct Ssh {
     pub user: Option<String>,
     /// The name of the private key.
     pub credential: Option<String>,
+    /// The command that restarts the system; empty for that of Linux.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reboot: Vec<String>,
+    /// A command whose output differs after each start; empty for that of Linux.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub boot_id: Vec<String>,
 }
 
 /// What the probe has to know of a device.
@@ -233,7 +274,32 @@ impl Entry {
         if self.via.is_some() && self.members().is_empty() {
             return Err(RpcError::invalid("via", "name members by id, name or label=value"));
         }
-        Ok(())
+        if self.per_day() > KEPT_MAX {
+            return Err(RpcError::invalid("per_day", format!("give 0 to {KEPT_MAX}")));
+        }
+        let zero =
+            [("down_s", self.down_s), ("up_s", self.up_s)].into_iter().find(|s| s.1 == Some(0));
+        zero.map_or(Ok(()), |(field, _)| Err(RpcError::invalid(field, "give 1 second at least")))
+    }
+
+    /// Seconds that the machine gets to go down, and the power to change.
+    pub fn down_s(&self) -> u64 {
+        self.down_s.unwrap_or(60).into()
+    }
+
+    /// Seconds that the machine gets to come up: servers with much memory need many minutes.
+    pub fn up_s(&self) -> u64 {
+        self.up_s.unwrap_or(900).into()
+    }
+
+    /// Restarts within a day, so that a script makes no boot loop.
+    pub fn per_day(&self) -> usize {
+        self.per_day.unwrap_or(2)
+    }
+
+    /// The ladder.
+    pub fn rungs(&self) -> Vec<Rung> {
+        self.ladder.clone().unwrap_or_else(|| ladder::USUAL.into())
     }
 
     /// The selectors of the members that reach the device.
@@ -256,7 +322,12 @@ impl Entry {
         let port = |check: &String| check.strip_prefix("port:")?.parse().ok();
         let mut target = Target {
             name: name.to_owned(),
-            ssh: self.ssh.clone().map(|SshEntry { user, credential, .. }| Ssh { user, credential }),
+            ssh: self.ssh.clone().map(|SshEntry { user, credential, reboot, boot_id, .. }| Ssh {
+                user,
+                credential,
+                reboot,
+                boot_id,
+            }),
             pins: self.pins.clone(),
             is: self.is.clone(),
             labels: self.labels.clone(),
@@ -282,16 +353,22 @@ impl Target {
         of_bmc.chain(self.ssh.iter().flat_map(|ssh| &ssh.credential))
     }
 
+    /// Whether the device has a login or a port, which alone prove the state up.
+    pub fn can_be_up(&self) -> bool {
+        self.ssh.is_some() || !self.ports.is_empty()
+    }
+
     fn locate(&self, field: &str, template: &str) -> Result<Address, RpcError> {
-        let address = self.fill(template).and_then(|text| Address::parse(&text));
+        let address = self.fill(template, &BTreeMap::new()).and_then(|text| Address::parse(&text));
         address.map_err(|why| RpcError::invalid(field, why))
     }
 
-    /// A text with its placeholders filled in. Other braces stay: arguments of awk have some.
+    /// A text with the device's placeholders and those of `words` filled in. Other braces stay:
+    /// arguments of awk have some.
     ///
     /// # Errors
     /// The device lacks the label or the BMC that the text names.
-    pub fn fill(&self, template: &str) -> Result<String, String> {
+    pub fn fill(&self, template: &str, words: &BTreeMap<String, String>) -> Result<String, String> {
         let mut pieces = template.split('{');
         let mut text = pieces.next().unwrap_or_default().to_owned();
         for piece in pieces {
@@ -301,6 +378,7 @@ impl Target {
                 ("address", _) => Some(&self.address.host),
                 ("bmc", _) => self.bmc.as_ref().map(|bmc| &bmc.address.host),
                 (_, Some(label)) => self.labels.get(label),
+                _ if words.contains_key(key) => words.get(key),
                 _ => {
                     text.extend(["{", piece]);
                     continue;

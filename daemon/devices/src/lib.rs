@@ -3,20 +3,29 @@
 //! The [`registry`] holds each device's [`entry`]; [`select`] and [`hostlist`] choose among the
 //! devices, and [`import`] reads other tools' files. Jobs send an [`order`] to the probe, the
 //! process that talks to devices. The probe answers with a [`cell`] for each [`check`]; [`state`]
-//! and [`table`] draw the conclusions.
+//! and [`table`] draw the conclusions, and [`advice`] names what to do.
+//!
+//! An [`act`] is one request that changes something. The [`ladder`] chooses among such requests by
+//! a [`sight`] of the machine, and the [`watch`] says whether the machine has restarted.
 //!
 //! This crate does no I/O. It is on the request path: it returns errors and never panics.
 
+pub mod act;
 pub mod address;
+pub mod advice;
 pub mod cell;
 pub mod check;
 pub mod condition;
 pub mod entry;
 pub mod hostlist;
 pub mod import;
+pub mod ladder;
 pub mod order;
+pub mod outlet;
 pub mod program;
 pub mod registry;
 pub mod select;
+pub mod sight;
 pub mod state;
 pub mod table;
+pub mod watch;

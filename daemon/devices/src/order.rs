@@ -123,8 +123,6 @@ pub struct Finding {
     pub credential: Option<String>,
     /// The IP addresses of the device.
     pub addresses: Vec<IpAddr>,
-    /// Milliseconds that the look took: job functions have no clock.
-    pub took_ms: u64,
 }
 
 impl Finding {
@@ -163,44 +161,13 @@ pub struct System {
     pub health: Option<String>,
     /// The reset types that the BMC lists; only in a discovery.
     pub reset_types: Vec<String>,
+    /// The step of the self-test that the machine is in; only for [`Question::Machine`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub starting: Option<String>,
+    /// The task in which the BMC writes firmware; only for [`Question::Machine`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub updating: Option<String>,
+    /// Whether the BMC has told its tasks, so that no `updating` means no update.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_told_tasks: bool,
 }
-
-/// A state of the power that can be asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Power {
-    /// On.
-    On,
-    /// Off at once.
-    Off,
-}
-
-impl Power {
-    /// The word in cells and parameters.
-    pub const fn word(self) -> &'static str {
-        match self {
-            Power::On => "on",
-            Power::Off => "off",
-        }
-    }
-
-    /// The state of this word.
-    pub fn named(word: &str) -> Option<Power> {
-        [Power::On, Power::Off].into_iter().find(|power| power.word() == word)
-    }
-}
-
-/// One request that changes a device. An intent holds the digest of this JSON, so a later field
-/// must be left out where it has its default.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Act {
-    /// The device.
-    pub target: Target,
-    /// The credential of its BMC.
-    pub logins: Logins,
-    /// The power that is asked for.
-    pub to: Power,
-}
-
-/// The exit status of an act that certainly sent nothing. After any other status a survey decides.
-pub const NOT_SENT: u8 = 3;

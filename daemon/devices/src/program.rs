@@ -1,4 +1,4 @@
-//! A site's own check: its definition, and how its output is read.
+//! A site's own check or task: its definition, and how its output is read.
 
 use crate::cell::{self, Cell, Fault};
 use serde::{Deserialize, Serialize};
@@ -19,9 +19,15 @@ pub struct Program {
     /// The form of its output.
     pub reads: Form,
     /// Seconds that it may take.
-    pub timeout_s: Option<u16>,
+    pub timeout_s: Option<u32>,
     /// The name of the login that it reads on standard input.
     pub credential: Option<String>,
+    /// Whether the program changes something, and so is a task and no check.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub acts: bool,
+    /// Whether the machine has a new ssh host key afterwards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rekeys: bool,
 }
 
 /// Where a program runs.
@@ -54,6 +60,11 @@ pub enum Form {
 pub type Reading = (Cell, Map<String, Value>);
 
 impl Program {
+    /// Seconds that the program gets. Nagios plug-ins expect 10.
+    pub fn seconds(&self) -> u64 {
+        self.timeout_s.unwrap_or(if self.acts { 600 } else { 10 }).into()
+    }
+
     /// Checks what the types leave open.
     ///
     /// # Errors
@@ -64,8 +75,10 @@ impl Program {
             ("argv", "begin with the program, without a placeholder")
         } else if self.on == Place::Member && !first.starts_with('/') {
             ("argv", "give the program's absolute path, as exec.allow has it")
-        } else if self.timeout_s.is_some_and(|seconds| !(1..=50).contains(&seconds)) {
-            ("timeout_s", "give 1 to 50 seconds")
+        } else if !(1..=if self.acts { 86_400 } else { 50 }).contains(&self.seconds()) {
+            ("timeout_s", "give 1 to 50 seconds; with `acts: true` up to 86400")
+        } else if self.rekeys && !self.acts {
+            ("rekeys", "only a program with `acts: true` changes keys")
         } else if self.on == Place::Device && self.credential.is_some() {
             ("credential", "only a program with `on: member` gets a credential")
         } else {

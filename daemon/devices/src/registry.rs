@@ -1,11 +1,14 @@
-//! The four sections of the configuration that describe devices, and the rules among them.
+//! The sections of the configuration that describe devices, and the rules among them.
 //!
 //! A job reads a [`Registry`], edits the copy, has [`Registry::check`] look at the whole, and
 //! writes the difference.
 
+use crate::advice::Rule;
 use crate::check::{self, Check};
 use crate::entry::{Device, Entry, OWN_FIELDS, Protocol, check_name, read_fields};
+use crate::ladder::Rung;
 use crate::order::{Login, Logins};
+use crate::outlet::Pdu;
 use crate::program::Program;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -19,7 +22,8 @@ pub type Section = BTreeMap<String, Value>;
 /// The profile that lies under all others.
 const DEFAULT_PROFILE: &str = "default";
 /// Keys of a row and words of `checks`, which no program may have as its name.
-const TAKEN: [&str; 6] = ["advice", "bad", "device", "df", "state_age_s", "why"];
+const TAKEN: [&str; 8] =
+    ["acts", "advice", "bad", "device", "df", "last_act", "state_age_s", "why"];
 
 /// The registry at one revision.
 #[derive(Clone, Debug, Default)]
@@ -28,8 +32,10 @@ pub struct Registry {
     pub devices: Section,
     /// Fields that devices share.
     pub profiles: Section,
-    /// The site's own checks.
+    /// The site's own checks and tasks.
     pub programs: Section,
+    /// Rules that name an act for a row.
+    pub advice: Section,
     /// With sealed secrets.
     pub credentials: Logins,
 }
@@ -75,6 +81,7 @@ impl Registry {
             devices: values("devices"),
             profiles: values("profiles"),
             programs: values("programs"),
+            advice: values("advice"),
             credentials: credentials.collect(),
         }
     }
@@ -98,16 +105,50 @@ impl Registry {
         read_fields(self.programs.get(name)?).ok()
     }
 
+    /// The names of the programs that act, or of those that do not.
+    fn program_names(&self, act: bool) -> impl Iterator<Item = &str> {
+        let fitting =
+            self.programs.iter().filter(move |(_, fields)| (fields["acts"] == true) == act);
+        fitting.map(|(name, _)| name.as_str())
+    }
+
+    /// The program of this name, which acts.
+    ///
+    /// # Errors
+    /// Names `field`.
+    pub fn task(&self, field: &str, name: &str) -> Result<Program, RpcError> {
+        let none = || RpcError::no_such(field, "acting program", name, self.program_names(true));
+        self.program(name).filter(|program| program.acts).ok_or_else(none)
+    }
+
+    /// Refuses a ladder that restarts nothing, repeats a rung, or names an unknown program.
+    ///
+    /// # Errors
+    /// Names the field `ladder`.
+    pub fn check_ladder(&self, rungs: &[Rung]) -> Result<(), RpcError> {
+        let restarts = rungs.strip_suffix(&[Rung::Tell]).unwrap_or(rungs);
+        let form =
+            || RpcError::invalid("ladder", "name some rungs, each once, and tell as the last");
+        for (at, rung) in restarts.iter().enumerate() {
+            match rung {
+                _ if *rung == Rung::Tell || restarts[..at].contains(rung) => return Err(form()),
+                Rung::Program(name) => drop(self.task("ladder", name)?),
+                _ => {}
+            }
+        }
+        if restarts.is_empty() { Err(form()) } else { Ok(()) }
+    }
+
     /// The check of this name.
     ///
     /// # Errors
     /// The name is neither built in nor a program's.
     pub fn check_named(&self, field: &str, name: &str) -> Result<Check, RpcError> {
         let check = Check::named(name);
-        if matches!(check, Check::Program(_)) && !self.programs.contains_key(name) {
+        if matches!(check, Check::Program(_)) && !self.program_names(false).any(|own| own == name) {
             let built_in = check::NAMED.map(|(name, _)| name).into_iter();
             let known = built_in.chain(["port:N", "df:/PATH", "mount:/PATH"]);
-            let own = self.programs.keys().map(String::as_str);
+            let own = self.program_names(false);
             return Err(RpcError::no_such(field, "check", name, known.chain(own)));
         }
         Ok(check)
@@ -130,12 +171,20 @@ impl Registry {
         for (name, fields) in &self.profiles {
             self.check_profile(fields).map_err(of(name))?;
         }
+        for (name, fields) in &self.advice {
+            Rule::read(self, name, fields).map_err(of(name))?;
+        }
+        self.check_devices()
+    }
+
+    fn check_devices(&self) -> Result<(), RpcError> {
         let mut names = BTreeMap::new();
         let mut bmcs: BTreeMap<_, Vec<(Option<String>, &String)>> = BTreeMap::new();
         for name in self.devices.keys() {
             check_name("devices", name)?;
             let Device { entry, target } = self.device(name).map_err(of(name))?;
             self.check_entry(&entry).map_err(of(name))?;
+            entry.pdu.iter().try_for_each(Pdu::check).map_err(of(name))?;
             for alias in entry.also.iter().chain([name]) {
                 let other = names.insert(alias.to_ascii_lowercase(), name);
                 if let Some(other) = other.filter(|other| *other != name) {
@@ -181,6 +230,9 @@ impl Registry {
 
     fn check_entry(&self, entry: &Entry) -> Result<(), RpcError> {
         entry.check()?;
+        entry.ladder.iter().try_for_each(|rungs| self.check_ladder(rungs))?;
+        entry.outlets.iter().try_for_each(|name| self.feed(name).map(drop))?;
+        self.check_credential("pdu", entry.pdu.as_ref().and_then(|pdu| pdu.credential.as_ref()))?;
         entry.checks.iter().try_for_each(|name| self.check_named("checks", name).map(drop))?;
         entry.want.keys().try_for_each(|name| self.check_named("want", name).map(drop))?;
         self.check_credential("bmc", entry.bmc.as_ref().and_then(|bmc| bmc.credential.as_ref()))?;
@@ -203,7 +255,7 @@ pub fn numbers_as_texts(fields: &mut Value) {
             Value::Null | Value::String(_) => {}
         }
     }
-    for place in ["/labels", "/groups", "/argv", "/bmc/system"] {
+    for place in ["/labels", "/groups", "/argv", "/bmc/system", "/ssh/reboot", "/ssh/boot_id"] {
         fields.pointer_mut(place).into_iter().for_each(convert);
     }
 }

@@ -22,6 +22,8 @@ pub struct Selector<'a> {
     pub sinfo: Option<Vec<&'a str>>,
     /// Whether an unknown name stands for a new device.
     pub takes_new: bool,
+    /// Whether what names nothing is passed over: a permit outlives some of its devices.
+    pub skips_unknown: bool,
 }
 
 /// The texts in a list of an entry.
@@ -52,7 +54,14 @@ impl<'a> Selector<'a> {
             all.map(move |alias| (alias.to_ascii_lowercase(), name.as_str()))
         });
         let names = names.collect();
-        Selector { devices, names, field: "devices", sinfo: None, takes_new: false }
+        Selector {
+            devices,
+            names,
+            field: "devices",
+            sinfo: None,
+            takes_new: false,
+            skips_unknown: false,
+        }
     }
 
     /// The own name of the device that is called so, case aside.
@@ -103,7 +112,8 @@ impl<'a> Selector<'a> {
             return self.having(&kind, pattern, |entry| fact(entry).into_iter().collect());
         }
         let names = hostlist::expand(item).map_err(|why| RpcError::invalid(self.field, why))?;
-        names.into_iter().map(|name| self.named(name)).collect()
+        let counts = |name: &String| !self.skips_unknown || self.own_name(name).is_some();
+        names.into_iter().filter(counts).map(|name| self.named(name)).collect()
     }
 
     fn named(&self, name: String) -> Result<String, RpcError> {
@@ -127,7 +137,7 @@ impl<'a> Selector<'a> {
         let has = |entry| values(entry).iter().any(|value| fits(pattern, value));
         let found = self.devices.iter().filter(|(_, entry)| has(*entry));
         let found: Vec<String> = found.map(|(name, _)| name.clone()).collect();
-        if found.is_empty() {
+        if found.is_empty() && !self.skips_unknown {
             let known: BTreeSet<&str> = self.devices.values().flat_map(&values).collect();
             return Err(RpcError::no_such(self.field, kind, pattern, known));
         }

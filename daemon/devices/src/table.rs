@@ -9,7 +9,7 @@ use crate::registry::Registry;
 use crate::state::DeviceState;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_proto::{RpcError, natural};
+use tiebeam_proto::{RpcError, natural, rows};
 
 /// Checks that one call may name: each is work for every device.
 const CHECKS_MAX: usize = 64;
@@ -18,8 +18,60 @@ const CHECKS_MAX: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub struct Query {
     words: Vec<Word>,
-    /// Conditions by the keys of a row.
-    filter: Vec<(String, Condition)>,
+    filter: Filter,
+    /// Checks that are made for the rows and are no columns.
+    pub unlisted: Vec<Check>,
+}
+
+/// Conditions on a row, all of which must hold.
+#[derive(Clone, Debug, Default)]
+pub struct Filter {
+    /// By the keys of a row.
+    conditions: Vec<(String, Condition)>,
+    /// The checks that give these keys.
+    pub checks: Vec<Check>,
+}
+
+impl Filter {
+    /// Reads a map of conditions.
+    ///
+    /// # Errors
+    /// A check is unknown, or a condition is malformed; names `field`.
+    pub fn read(registry: &Registry, field: &str, map: &Value) -> Result<Filter, RpcError> {
+        let mut filter = Filter::default();
+        for (key, condition) in map.as_object().into_iter().flatten() {
+            let condition = Condition::try_from(condition.clone());
+            let condition = condition.map_err(|why| RpcError::invalid(field, why))?;
+            let mut key = key.clone();
+            if let Some((program, _)) = key.split_once('.').filter(|_| !key.contains(':')) {
+                filter.checks.push(registry.check_named(field, program)?);
+            } else if !["bad", "device", "why"].contains(&key.as_str()) {
+                let check = registry.check_named(field, &key)?;
+                key = check.to_string();
+                filter.checks.push(check);
+            }
+            filter.conditions.push((key, condition));
+        }
+        Ok(filter)
+    }
+
+    fn cells(&self, row: &Value) -> impl Iterator<Item = (&String, &Condition, Value)> {
+        self.conditions.iter().map(|(key, condition)| match &row[key] {
+            Value::Null if key == "bad" => (key, condition, json!(0)),
+            value => (key, condition, value.clone()),
+        })
+    }
+
+    /// Whether a row meets the conditions.
+    pub fn keeps(&self, row: &Value) -> bool {
+        self.cells(row).all(|(_, condition, cell)| condition.holds(&cell))
+    }
+
+    /// The cells that the conditions are about, in words.
+    pub fn explain(&self, row: &Value) -> String {
+        let said = self.cells(row).map(|(key, _, cell)| format!("{key} is {}", rows::cell(&cell)));
+        Vec::from_iter(said).join(", ")
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -62,27 +114,28 @@ impl Query {
         if query.words.is_empty() {
             query.words.push(Word::All);
         }
-        for (key, condition) in filter.as_object().into_iter().flatten() {
-            let condition = Condition::try_from(condition.clone());
-            let condition = condition.map_err(|why| RpcError::invalid("where", why))?;
-            let mut key = key.clone();
-            if let Some((program, _)) = key.split_once('.').filter(|_| !key.contains(':')) {
-                query.words.push(Word::One(registry.check_named("where", program)?));
-            } else if !["bad", "device", "why"].contains(&key.as_str()) {
-                let check = registry.check_named("where", &key)?;
-                key = check.to_string();
-                query.words.push(Word::One(check));
-            }
-            query.filter.push((key, condition));
-        }
+        query.filter = Filter::read(registry, "where", filter)?;
+        query.words.extend(query.filter.checks.iter().cloned().map(Word::One));
         if query.words.len() > CHECKS_MAX {
             return Err(RpcError::invalid("checks", format!("name {CHECKS_MAX} checks at most")));
         }
         Ok(query)
     }
 
-    /// The checks of these devices, in the order of the columns.
+    /// Whether the call asks for the usual columns.
+    pub fn is_overview(&self) -> bool {
+        self.words.iter().any(|word| matches!(word, Word::All))
+    }
+
+    /// All checks of these devices.
     pub fn checks(&self, devices: &[Device]) -> Vec<Check> {
+        let mut checks = self.columns(devices);
+        let more = self.unlisted.iter().filter(|check| !checks.contains(check));
+        checks.extend(more.cloned().collect::<BTreeSet<Check>>());
+        checks
+    }
+
+    fn columns(&self, devices: &[Device]) -> Vec<Check> {
         let own: BTreeSet<Check> = devices.iter().flat_map(own_checks).collect();
         let mut checks = Vec::new();
         for word in &self.words {
@@ -99,16 +152,22 @@ impl Query {
         checks.into_iter().filter(|check| seen.insert(*check)).cloned().collect()
     }
 
-    /// The output of `device_status`.
-    pub fn table(&self, devices: &[Device], mut findings: BTreeMap<String, Finding>) -> Value {
+    /// The output of `device_status`. `annotate` adds the last act and the advice to a row.
+    pub fn table(
+        &self,
+        devices: &[Device],
+        mut findings: BTreeMap<String, Finding>,
+        annotate: impl Fn(&Device, &mut Value),
+    ) -> Value {
         let checks = self.checks(devices);
         let mut rows = Vec::new();
         for device in devices {
             let finding = findings.remove(&device.target.name).unwrap_or_default();
             let state = finding.state.unwrap_or(DeviceState::Up);
-            let row = row(device, &checks, finding);
+            let mut row = row(device, &checks, finding);
+            annotate(device, &mut row);
             let is_fine = state == DeviceState::Up && !needs_a_look(&row);
-            if self.keeps(&row) {
+            if self.filter.keeps(&row) {
                 rows.push(((state, is_fine, natural::key(&device.target.name)), row));
             }
         }
@@ -119,15 +178,11 @@ impl Query {
         for state in rows.iter().filter_map(|row| row["state"].as_str()) {
             *counts.entry(state).or_default() += 1;
         }
-        let columns = ["device".to_owned()].into_iter().chain(checks.iter().map(Check::to_string));
-        json!({"columns": Vec::from_iter(columns), "rows": rows, "counts": counts, "fine": fine})
-    }
-
-    fn keeps(&self, row: &Value) -> bool {
-        self.filter.iter().all(|(key, condition)| match &row[key] {
-            Value::Null if key == "bad" => condition.holds(&json!(0)),
-            value => condition.holds(value),
-        })
+        let mut columns = vec!["device".to_owned()];
+        columns.extend(self.columns(devices).iter().map(Check::to_string));
+        let is_used = |key: &String| rows.iter().any(|row| !row[key].is_null());
+        columns.extend(["last_act", "advice"].map(String::from).into_iter().filter(is_used));
+        json!({"columns": columns, "rows": rows, "counts": counts, "fine": fine})
     }
 }
 
@@ -135,7 +190,8 @@ impl Query {
 fn needs_a_look(row: &Value) -> bool {
     let marks = ["*", "down", "drain", "fail", "inval", "unknown"];
     let slurm = row["slurm"].as_str().unwrap_or_default();
-    !row["why"].is_null() || !row["reason"].is_null() || marks.iter().any(|m| slurm.contains(m))
+    ["why", "reason", "advice.rule"].iter().any(|key| !row[key].is_null())
+        || marks.iter().any(|m| slurm.contains(m))
 }
 
 fn row(device: &Device, checks: &[Check], mut finding: Finding) -> Value {

@@ -266,7 +266,13 @@ impl<F: Faults> Tending<F> {
     /// Whether the command is to be stopped: its job is gone, cancelled or past its deadline, and
     /// its end is not known yet.
     pub fn is_to_stop(&self, state: &State, clock_us: u64) -> bool {
-        self.is_under_way() && run::is_to_stop(state, self.name.0, clock_us)
+        self.can_be_stopped() && run::is_to_stop(state, self.name.0, clock_us)
+    }
+
+    /// Whether cancel and deadline end the command. A cycle that was stopped would leave its
+    /// machine off.
+    pub fn can_be_stopped(&self) -> bool {
+        self.is_under_way() && !self.command.as_ref().is_some_and(|command| command.terms.expires)
     }
 
     /// Whether how the command ended is not known yet, and nobody has given it up.

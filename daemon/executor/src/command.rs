@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::effect::Answer;
 pub use tiebeam_core::job::Refusal;
+use tiebeam_proto::ErrorCode;
 use tiebeam_proto::record::CommandRecord;
 
 /// Pause before an intent, or the cancel of a part, that the log did not take is proposed again,
@@ -133,6 +134,7 @@ pub fn intended(state: &State, job: u64, told: Told<'_>, office: Office) -> Inte
             let live = state.jobs.get(&job);
             let text = error.message.clone();
             Intended::Refused(match live {
+                _ if error.code == ErrorCode::Forbidden => Refusal::Denied(text),
                 Some(job) if job.cancel.is_some() => Refusal::Cancelled(text),
                 Some(job) if state.clock_us >= job.deadline_us => Refusal::Late(text),
                 _ => Refusal::Indeterminate(text),

@@ -15,6 +15,7 @@ pub mod command;
 pub mod commit;
 pub mod conductor;
 pub mod end;
+pub mod expiry;
 pub mod faults;
 pub mod journal;
 pub mod run;

@@ -101,6 +101,8 @@ pub struct Run<F = Sound> {
     attempts: u32,
     /// Why it is being stopped, and since when.
     stop: Option<(Stop, u64)>,
+    /// Whether a request to a device may have used up the last grace.
+    was_at_work: bool,
 }
 
 impl<F: Faults> Run<F> {
@@ -127,6 +129,7 @@ impl<F: Faults> Run<F> {
             view: base_view(state, job),
             attempts: 0,
             stop: None,
+            was_at_work: job.needs.scope.is_some(),
         }
     }
 
@@ -167,6 +170,18 @@ impl<F: Faults> Run<F> {
             Some((_, since_us)) => since_us.saturating_add(self.grace_us).min(self.last_us),
             None => self.deadline_us,
         }
+    }
+
+    /// Begins the grace anew for a job on devices, until one whole grace has passed without a
+    /// request under way. False if the function is to be given up.
+    pub fn extend_grace(&mut self, state: &State, now_us: u64) -> bool {
+        let Some((_, since_us)) = &mut self.stop else { return false };
+        let is_at_work = crate::expiry::is_at_work(state, self.job.sequence);
+        let goes_on = std::mem::replace(&mut self.was_at_work, is_at_work) || is_at_work;
+        if goes_on {
+            (*since_us, self.last_us) = (now_us, u64::MAX);
+        }
+        goes_on
     }
 
     /// The end of a job whose function did not end within the grace.

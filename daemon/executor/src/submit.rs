@@ -100,7 +100,9 @@ pub fn admit<F: Faults>(
         None => request,
         id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
     };
-    let (needs, locks) = (Arc::new(needs), (declaration.locks)(state, &params).into());
+    let only_looks = kwargs.dry_run && declaration.previews;
+    let locks = if only_looks { Vec::new() } else { (declaration.locks)(state, &params) };
+    let (needs, locks) = (Arc::new(needs), locks.into());
     let used_for = match kwargs.request_id {
         None => String::new(),
         Some(_) if faults.skips(Step::DigestCall) => String::new(),

@@ -31,7 +31,8 @@ use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX};
 enum Endpoint {
     Rpc,
     Rest,
-    Facade,
+    /// With the methods of the route.
+    Facade(&'static str),
     Join,
     WebSocket,
     Master,
@@ -53,7 +54,7 @@ impl Endpoint {
             "/health/live" => Endpoint::Live,
             "/health/ready" => Endpoint::Ready,
             "/metrics" => Endpoint::Metrics,
-            _ if facade::covers(path) => Endpoint::Facade,
+            _ if facade::covers(path) => Endpoint::Facade(facade::methods(path)),
             _ => return None,
         })
     }
@@ -63,7 +64,7 @@ impl Endpoint {
         match self {
             Endpoint::Rpc | Endpoint::Rest | Endpoint::Join => "POST",
             Endpoint::WebSocket => "GET",
-            Endpoint::Facade => facade::METHODS,
+            Endpoint::Facade(methods) => methods,
             _ => "GET, HEAD",
         }
     }
@@ -114,7 +115,7 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
     }
     if parts.method == Method::OPTIONS
         && parts.headers.contains_key(ORIGIN)
-        && found != Endpoint::Facade
+        && !matches!(found, Endpoint::Facade(_))
     {
         return origin::preflight(found.methods());
     }
@@ -124,7 +125,7 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
     let service = connection.shared.service.as_ref();
     match found {
         Endpoint::Rpc | Endpoint::Rest => call(connection, parts, body, found).await,
-        Endpoint::Facade => facade::answer(connection, &parts).await,
+        Endpoint::Facade(_) => facade::answer(connection, &parts).await,
         Endpoint::Join => joining::join(connection, parts, body).await,
         Endpoint::WebSocket => ws::open(connection, parts).await,
         Endpoint::Master => probes::master(service, parts.uri.query()),

@@ -124,7 +124,7 @@ impl Batches {
     }
 
     /// Reads `3` or `20%` of `nodes`; `None` if it is neither.
-    fn size_of(text: &str, nodes: usize) -> Option<usize> {
+    pub fn size_of(text: &str, nodes: usize) -> Option<usize> {
         let size = match text.strip_suffix('%') {
             None => text.parse().ok()?,
             Some(percent) => {

@@ -1,8 +1,9 @@
 //! The list of all jobs.
 
 use crate::job::Job;
-use tiebeam_core::declaration::{Declaration, Params};
+use tiebeam_core::declaration::{Declaration, Params, Principal};
 use tiebeam_core::proposal::Needs;
+use tiebeam_core::{State, level};
 
 /// Every job, in the order of names.
 pub static JOBS: &[&Job] = &[
@@ -28,10 +29,14 @@ pub static JOBS: &[&Job] = &[
     &crate::nodes::debug_collect::JOB,
     &crate::devices::device_define::JOB,
     &crate::devices::device_discover::JOB,
+    &crate::devices::device_hold::JOB,
     &crate::devices::device_import::JOB,
     &crate::devices::device_list::JOB,
     &crate::devices::device_power::JOB,
+    &crate::devices::device_reboot::JOB,
+    &crate::devices::device_release::JOB,
     &crate::devices::device_remove::JOB,
+    &crate::devices::device_run::JOB,
     &crate::devices::device_set::JOB,
     &crate::devices::device_status::JOB,
     &crate::devices::device_trust::JOB,
@@ -63,6 +68,9 @@ pub static JOBS: &[&Job] = &[
     &crate::cluster::node_token::JOB,
     &crate::cluster::node_wait_offline::JOB,
     &crate::cluster::node_wait_ready::JOB,
+    &crate::devices::permit_issue::JOB,
+    &crate::devices::permit_list::JOB,
+    &crate::devices::permit_revoke::JOB,
     &crate::users::right_check::JOB,
     &crate::nodes::service_list::JOB,
     &crate::nodes::service_restart::JOB,
@@ -103,5 +111,18 @@ pub fn needs(declaration: &Declaration, params: &Params) -> Needs {
         groups: owned(declaration.groups),
         self_user: about.map(str::to_owned),
         everyone: declaration.everyone,
+        scope: None,
     }
+}
+
+/// The same with the caller's permits.
+pub fn needs_of(
+    state: &State,
+    caller: Principal<'_>,
+    declaration: &Declaration,
+    params: &Params,
+) -> Needs {
+    let scope = declaration.scope.filter(|_| state.feature_level >= level::ACTS);
+    let scope = scope.map(|scope| Box::new(scope(state, caller, params)));
+    Needs { scope, ..needs(declaration, params) }
 }

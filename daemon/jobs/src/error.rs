@@ -70,6 +70,14 @@ impl JobError {
         }
     }
 
+    /// Why a job is to begin nothing more, if there is a reason.
+    pub fn to_stop(job: &tiebeam_core::Job, clock_us: u64) -> Option<JobError> {
+        if let Some(by) = &job.cancel {
+            return Some(JobError::Cancelled(format!("cancelled by {by}")));
+        }
+        (job.deadline_us <= clock_us).then(|| JobError::Timeout("the job's deadline passed".into()))
+    }
+
     /// A failure with this text.
     pub fn failed(text: impl Into<String>) -> JobError {
         JobError::Failed(text.into())
@@ -81,6 +89,7 @@ impl From<Refusal> for JobError {
         match refusal {
             Refusal::NotRun(text) => JobError::NotRun(text),
             Refusal::Silent(text) => JobError::Silent(text),
+            Refusal::Denied(text) => JobError::Declined(text),
             Refusal::Cancelled(text) => JobError::Cancelled(text),
             Refusal::Late(text) => JobError::Timeout(text),
             Refusal::Indeterminate(text) => JobError::Indeterminate(text),

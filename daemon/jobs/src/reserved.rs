@@ -6,7 +6,7 @@
 use tiebeam_proto::RpcError;
 
 /// Whole names, in order.
-const NAMES: [&str; 27] = [
+const NAMES: [&str; 24] = [
     "config_confirm",
     "db_create",
     "db_delete",
@@ -21,9 +21,6 @@ const NAMES: [&str; 27] = [
     "firmware_full_update",
     "firmware_rolling_update",
     "firmware_update",
-    "node_history",
-    "node_reboot",
-    "node_suggest",
     "plugin_add",
     "plugin_list",
     "plugin_remove",
@@ -37,15 +34,18 @@ const NAMES: [&str; 27] = [
 ];
 
 /// Names that were given up, each with the job that took its place: a node is a member.
-const REPLACED: [(&str, &str); 8] = [
+const REPLACED: [(&str, &str); 11] = [
     ("hw_discover", "device_discover"),
     ("hw_register", "device_set"),
+    ("node_history", "what_happened"),
     ("node_ping", "device_status"),
     ("node_power", "device_power"),
     ("node_power_status", "device_status"),
+    ("node_reboot", "device_reboot"),
     ("node_report", "device_status"),
     ("node_sinfo", "device_status"),
     ("node_status", "device_status"),
+    ("node_suggest", "device_status"),
 ];
 
 /// What the names of whole families begin with.

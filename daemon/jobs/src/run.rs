@@ -7,13 +7,13 @@ use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tiebeam_core::declaration::Params;
+use tiebeam_core::declaration::{Params, Principal};
 use tiebeam_core::draft::Draft;
 use tiebeam_core::member::MemberChange;
 use tiebeam_core::proposal::{Derived, Plan, Write};
 use tiebeam_core::{Path, State, Tree, tree};
-use tiebeam_proto::Outcome;
-use tiebeam_proto::record::{Change, CommandRecord};
+use tiebeam_proto::record::{Change, CommandRecord, Mode};
+use tiebeam_proto::{Kind, Outcome};
 
 /// One run of a job function. Cloning it gives another handle of the same run.
 #[derive(Clone)]
@@ -49,6 +49,17 @@ impl Run {
     /// Who started the job.
     pub fn caller(&self) -> &str {
         &self.shared.caller
+    }
+
+    /// The caller at this moment.
+    pub fn principal(&self) -> Principal<'_> {
+        Principal { user: self.caller(), clock_us: self.world().clock_us() }
+    }
+
+    /// Whether this is the dry run of an act.
+    pub fn is_preview(&self) -> bool {
+        let job = self.world().own_job();
+        job.is_some_and(|job| job.record.mode == Mode::DryRun && job.record.kind == Kind::Act)
     }
 
     /// The parameters, checked against the declaration.
@@ -230,6 +241,9 @@ impl Run {
             Err(error) => {
                 let output = error.output().cloned().map(Arc::new);
                 Plan { output, ..draft.failed(error.outcome(), error.to_string()) }
+            }
+            Ok(output) if dry_run && self.is_preview() => {
+                Plan { output: Some(Arc::new(output)), ..dry_plan(&draft) }
             }
             Ok(_) if dry_run => dry_plan(&draft),
             Ok(output) => draft.done((!output.is_null()).then_some(output)),

@@ -5,10 +5,13 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use tiebeam_core::act::Terms;
 use tiebeam_core::declaration::Params;
+use tiebeam_core::lock::Lock;
 use tiebeam_core::{Path, State, Tree};
+use tiebeam_devices::act::Act;
 use tiebeam_devices::cell::Fault;
-use tiebeam_devices::order::{Act, Survey, Surveyed};
+use tiebeam_devices::order::{Survey, Surveyed};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -52,6 +55,9 @@ pub struct CommandWish {
     /// An act on a device, which takes the place of `argv` and `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub act: Option<Box<Act>>,
+    /// For the intent; no part of the digest.
+    #[serde(skip)]
+    pub terms: Terms,
 }
 
 /// Parts of a variable's name that say that its value is a secret, whatever it is.
@@ -217,6 +223,18 @@ pub trait World: Send + Sync {
     /// Runs a command, for [`Run::command`](crate::Run::command), which notes what a job asks for:
     /// intent, start, result, each durable. Returns its recorded result at once if it has one.
     fn command(&self, wish: CommandWish) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
+    /// This job as the newest State has it; `None` if it is done in one entry.
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
+        None
+    }
+    /// Cluster time. A decision that rests on it has to be recorded.
+    fn clock_us(&self) -> u64 {
+        self.newest().clock_us
+    }
+    /// Tries once to take one more lock. [`World::own_job`] tells whether that worked.
+    fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {
+        Box::pin(async move { Err(JobError::Failed(format!("{lock} cannot be taken here"))) })
+    }
     /// Has a member look at devices. The log gets nothing of a survey.
     fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, Surveyed> {
         let _ = (node, survey);
@@ -251,7 +269,7 @@ pub trait World: Send + Sync {
     /// Whether a member has applied nearly everything that this node has: what makes a voter of it
     /// costs the others nothing.
     fn caught_up(&self, node: u32) -> bool;
-    /// Waits. Jobs count their pauses: they have no clock.
+    /// Waits, but not once the job is to stop.
     fn pause(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
     /// The node that was the master when the job was submitted.
     fn submitted_to(&self) -> u32;

@@ -5,14 +5,17 @@
 //! For an `act` the exec shim starts a probe of its own. Secrets arrive on standard input only.
 //!
 //! `survey` divides a request among the devices, and `look` gets the cells of one device from
-//! `echo`, `net`, `ssh`, `bmc` and `program`. `slurm` asks the scheduler.
+//! `echo`, `net`, `ssh`, `bmc` and `program`. `slurm` asks the scheduler. A `cycle` goes by `bmc`
+//! or `snmp`, and nothing is sent after the [`expiry`].
 //!
 //! This crate is on the request path: whatever a device answers costs one cell, never a panic.
 
 mod act;
 mod bmc;
 mod child;
+mod cycle;
 mod echo;
+pub mod expiry;
 mod limits;
 mod look;
 mod memo;
@@ -20,6 +23,7 @@ mod net;
 mod program;
 mod serve;
 mod slurm;
+mod snmp;
 mod ssh;
 mod survey;
 
@@ -49,7 +53,7 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("tiebeamd: the probe cannot start: {error}");
-            return ExitCode::from(tiebeam_devices::order::NOT_SENT);
+            return ExitCode::from(tiebeam_devices::act::NOT_SENT);
         }
     };
     let code = match std::env::args().nth(2).as_deref() {

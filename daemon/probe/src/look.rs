@@ -157,7 +157,10 @@ impl Look<'_> {
         let (program, grant) = known.ok_or_else(|| Fault::Failed.because("no such check here"))?;
         let grant = grant.as_ref().map_err(|why| Fault::Failed.because(why))?;
         let run = async {
-            match program::run((program, grant), self.target, &survey.logins).await {
+            match program::run((program, grant), self.target, &survey.logins, &BTreeMap::new())
+                .await
+            {
+                Ok(Ended { is_late: true, .. }) => (Err(program::late(program)), Map::new()),
                 Ok(Ended { status, output, errors, .. }) => {
                     program.reads.read(status, &output, &errors)
                 }

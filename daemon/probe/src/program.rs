@@ -1,38 +1,46 @@
-//! Running a site's own check, on the member or on the device.
+//! Running a site's own program, on the member or on the device.
 
 use crate::child::{self, Ended, OUTPUT_BYTES_MAX};
 use crate::{ssh, survey};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_devices::cell::{Fault, Miss};
 use tiebeam_devices::entry::Target;
 use tiebeam_devices::order::{Grant, Logins};
 use tiebeam_devices::program::{Place, Program};
 
-/// Seconds that a program gets unless it says otherwise; Nagios plug-ins expect as many.
-const TIMEOUT_S: u16 = 10;
+/// The cell of a program that overran its time.
+pub fn late(program: &Program) -> Miss {
+    Fault::Silent.because(format!("the program did not end within {} s", program.seconds()))
+}
 
-/// Runs a program for one device.
+/// Runs a program for one device. An error means that the program did not begin.
 pub async fn run(
     (program, grant): (&Program, &Grant),
     target: &Target,
     logins: &Logins,
+    words: &BTreeMap<String, String>,
 ) -> Result<Ended, Miss> {
-    let argv: Result<Vec<_>, _> = program.argv.iter().map(|word| target.fill(word)).collect();
+    let argv: Result<Vec<_>, _> =
+        program.argv.iter().map(|word| target.fill(word, words)).collect();
     let argv = argv.map_err(|why| Fault::Failed.because(why))?;
-    let seconds = program.timeout_s.unwrap_or(TIMEOUT_S);
-    let limit = Duration::from_secs(seconds.into());
-    let ended = match program.on {
+    // Callers write the reason, and must not pass options by it.
+    if argv
+        .iter()
+        .zip(&program.argv)
+        .any(|(word, own)| word.starts_with('-') && own.starts_with('{'))
+    {
+        return Err(Fault::Refused.because("a placeholder would begin an argument with `-`"));
+    }
+    let limit = Duration::from_secs(program.seconds());
+    match program.on {
         Place::Device => {
-            let words: Vec<String> = argv.iter().map(|word| ssh::quoted(word)).collect();
-            let ended = ssh::run(target, logins, &format!("exec {}", words.join(" ")), limit).await;
-            ended.map_err(|miss| Miss { fault: Fault::Skipped, ..miss })?
+            let ended =
+                ssh::run(target, logins, &format!("exec {}", ssh::line(&argv)), limit).await;
+            ended.map_err(|miss| Miss { fault: Fault::Skipped, ..miss })
         }
-        Place::Member => on_member((program, grant), &argv, target, logins, limit).await?,
-    };
-    match ended.is_late {
-        true => Err(Fault::Silent.because(format!("the program did not end within {seconds} s"))),
-        false => Ok(ended),
+        Place::Member => on_member((program, grant), &argv, target, logins, limit).await,
     }
 }
 

@@ -1,9 +1,11 @@
-//! What Slurm says of its nodes: one `sinfo` for all of them.
+//! Slurm: one `sinfo` for all of its nodes, and `scontrol` to drain and resume one.
 
-use crate::child;
+use crate::act::{Done, tell};
+use crate::{child, expiry};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tiebeam_devices::act::{DRAIN_MARK, Draining, REASON_KEPT};
 use tiebeam_devices::cell::{self, Fault, Miss};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::order::{Finding, Surveyed};
@@ -33,6 +35,41 @@ async fn call(program: &str, arguments: &[&str]) -> Result<String, Miss> {
 pub async fn ask() -> Surveyed {
     let format = format!("{RECORD}%N|%T|%H|%E");
     Ok(read(&call("sinfo", &["--noheader", "--all", "--Node", "--format", &format]).await?))
+}
+
+/// Drains or resumes a node, and never overwrites or lifts a person's reason.
+pub async fn change(change: Draining, node: &str, ours: &str) -> Done {
+    let found = ask().await?.remove(node);
+    let found = found.ok_or_else(|| Fault::Failed.because("Slurm has no such node"))?;
+    let is_restart = |reason: &str| {
+        reason.starts_with(DRAIN_MARK)
+            || ["Not responding", "Node unexpectedly rebooted"].contains(&reason)
+    };
+    let mark = format!("Reason={ours}");
+    let update: &[&str] = match (change, found.value(&Check::Reason).as_str()) {
+        (Draining::Drain, None) => &["State=DRAIN", &mark],
+        (Draining::Undrain, Some(reason)) if reason == ours => &["State=UNDRAIN"],
+        (Draining::Resume, Some(reason)) if is_restart(reason) => &["State=RESUME"],
+        (_, None) => return Ok(true),
+        (_, Some(reason)) => {
+            tell(format!("{REASON_KEPT}{reason}"));
+            return Ok(true);
+        }
+    };
+    let is_drained = found.value(&Check::Slurm).as_str().is_some_and(|s| s.starts_with("drained"));
+    expiry::check(2 * LIMIT.as_secs())?;
+    if change == Draining::Resume && is_drained {
+        // slurmd may start after sshd, and Slurm would then call the restart unexpected. Of a node
+        // that is resumed from down, Slurm expects a new start.
+        set(node, &["State=DOWN", &mark]).await;
+    }
+    Ok(set(node, update).await)
+}
+
+async fn set(node: &str, update: &[&str]) -> bool {
+    let said = call("scontrol", &[&["update", &format!("NodeName={node}")], update].concat()).await;
+    tell(said.as_ref().map_or_else(Miss::to_string, |_| format!("sent {}", update[0])));
+    said.is_ok()
 }
 
 /// A node in two partitions is printed twice, and is one entry.

@@ -72,7 +72,7 @@ impl Scope {
     }
 
     async fn finding(&self, target: &Target, checks: &[Check]) -> Finding {
-        let finding = match &self.survey.question {
+        match &self.survey.question {
             Question::Checks | Question::Slurm => {
                 Look { scope: self, target, checks }.finding().await
             }
@@ -82,9 +82,7 @@ impl Scope {
             }
             Question::Trust => Box::pin(self.trust(target)).await,
             Question::Discover(credentials) => Box::pin(self.discover(target, credentials)).await,
-        };
-        let took_ms = u64::try_from(self.fresh.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        Finding { took_ms, ..finding }
+        }
     }
 
     /// What the BMC says; the cell `bmc` tells how the conversation went.

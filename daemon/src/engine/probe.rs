@@ -41,6 +41,14 @@ pub fn environment() -> BTreeMap<String, String> {
     INHERITED.iter().filter_map(|name| Some(((*name).into(), std::env::var(name).ok()?))).collect()
 }
 
+/// The working directory of acts. The one of surveys is emptied whenever their probe starts.
+pub async fn act_folder(data: &Path) -> PathBuf {
+    let folder = data.join(format!("{FOLDER}-acts"));
+    // Without the folder the command does not start, and says why.
+    let _ = tokio::fs::create_dir_all(&folder).await;
+    folder
+}
+
 impl Probe {
     /// Starts no process yet. `program` is the daemon's own.
     pub fn new(program: PathBuf, data: &Path) -> Probe {

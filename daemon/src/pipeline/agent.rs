@@ -59,7 +59,7 @@ async fn tend_one(engine: Arc<Engine>, agent: Shared, mut tending: Tending) {
         }
         let saw = tokio::select! {
             saw = carry_out(&engine, &tending, next) => Some(saw),
-            () = asked_to_stop(&engine, tending.name().0), if tending.is_under_way() => None,
+            () = asked_to_stop(&engine, tending.name().0), if tending.can_be_stopped() => None,
             () = engine.stop.cancelled(), if tending.can_be_left() => return,
         };
         match saw {
@@ -85,7 +85,7 @@ async fn carry_out(engine: &Engine, tending: &Tending, next: Do) -> Saw {
     match next {
         Do::Ask => engine.host.status(id, key).await.map_or_else(failed, Saw::Where),
         Do::Start => match tending.command() {
-            Some(command) => start(engine, id, command).await,
+            Some(command) => start(engine, tending, command).await,
             None => Saw::Sealed,
         },
         Do::Wait => match engine.host.wait(id, key).await {
@@ -143,9 +143,14 @@ async fn held(engine: &Engine, tending: &Tending, end: CommandEnd) -> CommandEnd
     CommandEnd { holders, ..end }
 }
 
-async fn start(engine: &Engine, id: &str, command: &Command) -> Saw {
+async fn start(engine: &Engine, tending: &Tending, command: &Command) -> Saw {
     wait_for_key(&engine.keys.cluster, &command.spec).await;
-    let Some(start) = start_of(engine, id, command).await else { return Saw::Sealed };
+    let Some(mut start) = start_of(engine, tending.id(), command).await else { return Saw::Sealed };
+    if command.terms.expires
+        && let Err(why) = super::expiry::limit(engine, tending.name(), &mut start.spec).await
+    {
+        return Saw::Unrun(why.to_owned());
+    }
     match engine.host.start(start).await {
         Ok(()) | Err(HostError::Unknown { .. }) => Saw::Started,
         Err(error) => Saw::Unrun(error.chain()),

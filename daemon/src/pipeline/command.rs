@@ -9,8 +9,9 @@ use crate::engine::Engine;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::proposal::{Body, Intent};
+use tiebeam_core::proposal::{Body, Expire, Intent};
 use tiebeam_executor::command::{self, Ask, Presence};
+use tiebeam_executor::expiry;
 use tiebeam_executor::run::is_to_stop;
 use tiebeam_jobs::{CommandWish, JobError};
 use tiebeam_proto::canonical;
@@ -36,6 +37,10 @@ pub async fn run(
     loop {
         let is_given_up = *given_up.borrow_and_update();
         let (state, node) = (engine.board.state(), presence(engine, sequence, &wish, begun));
+        if let Some(due_us) = expiry::due_us(&state, command) {
+            expire_at(engine, command, due_us).await?;
+            continue;
+        }
         match command::ask(&state, command, &digest, is_given_up, node) {
             Ask::Ended(record) => return Ok(*record),
             Ask::Refused(refusal) => return Err(refusal.into()),
@@ -49,6 +54,9 @@ pub async fn run(
             Ask::GiveUpNode(key) => {
                 record(engine, sequence, key, Value::Null).await?;
             }
+            Ask::Intend if wish.act.is_some() && !expiry::has_room(&state, wish.node) => {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
             Ask::Intend => {
                 let sealed = engine.keys.cluster.seal(&plain);
                 let intent = Intent {
@@ -59,11 +67,21 @@ pub async fn run(
                     spec: sealed.map_err(|error| failed("seal a command", &error))?,
                     deadline_us: wish.timeout_s.saturating_mul(1_000_000),
                     time: engine.proposer.wall(),
+                    terms: wish.terms,
                 };
                 put(engine, sequence, Body::Intent(intent)).await?;
             }
         }
     }
+}
+
+/// Ends a request as expired if that is due; else waits a moment.
+async fn expire_at(engine: &Engine, (job, key): (u64, &str), due_us: u64) -> Result<(), JobError> {
+    if engine.board.clock_us() >= due_us {
+        put(engine, job, Body::Expire(Expire { job, key: key.to_owned() })).await?;
+    }
+    tokio::time::sleep(LOOK_AGAIN).await;
+    Ok(())
 }
 
 /// How the node of a command is seen, which has been asked for since `begun`. A job that is to stop

@@ -143,6 +143,9 @@ async fn plan(engine: &Arc<Engine>, run: &mut Run) -> Plan {
             }
             _ = due.changed(), if !stopping => {}
             () = tokio::time::sleep_until((engine.started + patience).into()) => {
+                if run.extend_grace(&engine.board.state(), now_us(engine)) {
+                    continue;
+                }
                 // Once more it is asked what it knows of its commands: that is the evidence.
                 if stopping && give_up.send_replace(true) {
                     return run.abandoned(&engine.board.state());

@@ -5,8 +5,9 @@ use super::waits::wait_for_key;
 use crate::cluster::ask;
 use crate::engine::{Engine, probe};
 use std::time::Duration;
+use tiebeam_devices::act::{Act, Step};
 use tiebeam_devices::cell::Fault;
-use tiebeam_devices::order::{Act, Grant, Logins, Request, Survey, Surveyed};
+use tiebeam_devices::order::{Grant, Logins, Request, Survey, Surveyed};
 use tiebeam_devices::program::{Place, Program};
 use tiebeam_proto::report;
 use tiebeamd_host::CommandSpec;
@@ -64,8 +65,12 @@ fn grant(engine: &Engine, program: &Program) -> Result<Grant, String> {
 /// Makes a command of an act: this program as a probe, with the order on its input.
 pub async fn as_command(engine: &Engine, mut act: Act, spec: &mut CommandSpec) {
     open(engine, &mut act.logins).await;
+    if let Step::Program { program, .. } = &act.to {
+        act.grant = Some(grant(engine, program));
+    }
     let program = engine.host.own_program().to_string_lossy();
     spec.argv = [&program, tiebeamd_probe::ARGUMENT, tiebeamd_probe::ACT].map(String::from).into();
+    spec.cwd = Some(probe::act_folder(&engine.data).await);
     spec.env = probe::environment();
     spec.stdin = Zeroizing::new(serde_json::to_vec(&act).unwrap_or_default());
     // The filter for outputs would not find a password inside the JSON.

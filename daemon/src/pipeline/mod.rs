@@ -9,6 +9,7 @@ mod command;
 pub mod conductor;
 pub mod devices;
 pub mod execute;
+pub mod expiry;
 pub mod live;
 mod part;
 mod recorded;

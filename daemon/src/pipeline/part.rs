@@ -92,9 +92,13 @@ async fn find_or_start(
 
 /// Starts the part, or finds the job that it has: the request id is the same in every run.
 async fn start(engine: &Arc<Engine>, sequence: u64, part: Part) -> Result<String, JobError> {
-    let Some(whole) = engine.board.state().jobs.get(&sequence).map(|job| job.record.clone()) else {
-        return Err(JobError::failed("the job has ended"));
-    };
+    let state = engine.board.state();
+    let whole = state.jobs.get(&sequence).ok_or_else(|| JobError::failed("the job has ended"))?;
+    // A part that the last master began must be found although no further one may begin.
+    if let Some(begun) = state.live_part(whole, &part.key) {
+        return Ok(begun.record.job.to_string());
+    }
+    let whole = whole.record.clone();
     let found = tiebeam_jobs::find(part.job);
     let job = found.ok_or_else(|| JobError::failed("this version has no such job any more"))?;
     let of = format!("part of {}", whole.job);
@@ -112,6 +116,9 @@ async fn start(engine: &Arc<Engine>, sequence: u64, part: Part) -> Result<String
         let started = submit::start_part(engine, &whole, job, kwargs.clone()).await;
         match started {
             Ok(started) => return Ok(started.id),
+            Err(error) if error.code == ErrorCode::Forbidden && job.declaration.scope.is_some() => {
+                return Err(JobError::Declined(error.message));
+            }
             Err(error) if !is_passing(&error) => return Err(JobError::Failed(error.message)),
             // What this run comes to is lost; the next master makes it again.
             Err(error) if !engine.role.borrow().leads => {
@@ -129,11 +136,5 @@ fn is_passing(error: &RpcError) -> bool {
 
 /// Why no further part is to be started, if there is a reason.
 fn reason_to_stop(engine: &Engine, sequence: u64) -> Option<JobError> {
-    let state = engine.board.state();
-    let job = state.jobs.get(&sequence)?;
-    if let Some(by) = &job.cancel {
-        return Some(JobError::Cancelled(format!("cancelled by {by}")));
-    }
-    let is_late = job.deadline_us <= engine.board.clock_us();
-    is_late.then(|| JobError::Timeout("the job's deadline passed".to_owned()))
+    JobError::to_stop(engine.board.state().jobs.get(&sequence)?, engine.board.clock_us())
 }

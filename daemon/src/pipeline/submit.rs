@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::admit::Kwargs;
-use tiebeam_core::declaration::{Params, Way};
+use tiebeam_core::declaration::{Declaration, Params, Principal, Way};
 use tiebeam_core::proposal::{Body, Submission};
 use tiebeam_executor::faults::Sound;
 pub use tiebeam_executor::submit::Started;
@@ -99,7 +99,11 @@ async fn start_admitted(engine: &Arc<Engine>, admitted: Admitted) -> Result<Star
     if let Some(id) = admitted.call.made_before(&state) {
         return Ok(Started { id, record: None });
     }
-    (admitted.job.declaration.state_check)(&state, &admitted.call.params)?;
+    (admitted.job.declaration.state_check)(
+        &state,
+        principal(engine, &admitted.call.user),
+        &admitted.call.params,
+    )?;
     check_room(engine, admitted.job.declaration.kind)?;
     let engine = engine.clone();
     let task = tokio::spawn(async move { run(&engine, admitted).await });
@@ -130,7 +134,7 @@ pub async fn volatile(
         return Err(ProposeError::NotMaster.to_rpc(true));
     }
     let submit::Admitted { user, params, nonce, .. } = admitted.call;
-    (job.declaration.state_check)(&state, &params)?;
+    (job.declaration.state_check)(&state, principal(engine, &user), &params)?;
     let facts = WorldFacts { nonce, live: None };
     let plan = execute::once(engine, job, &user, &params, state, facts, false).await;
     let id = engine.volatile.next_id();
@@ -157,6 +161,10 @@ impl Asker {
     }
 }
 
+fn principal<'a>(engine: &Engine, user: &'a str) -> Principal<'a> {
+    Principal { user, clock_us: engine.board.clock_us() }
+}
+
 fn admit(
     engine: &Arc<Engine>,
     asker: &Asker,
@@ -174,7 +182,10 @@ fn admit(
     let digest = |call: &Value| {
         engine.keys.cluster.digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))
     };
-    let others = (tiebeam_jobs::needs, digest, Sound);
+    let needs = |declaration: &Declaration, params: &Params| {
+        tiebeam_jobs::needs_of(&state, principal(engine, &user), declaration, params)
+    };
+    let others = (needs, digest, Sound);
     let checked = submit::admit(&state, declaration, caller, kwargs, others);
     match checked {
         Ok(call) => Ok(Admitted { job, call }),

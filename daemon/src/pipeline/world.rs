@@ -2,7 +2,7 @@
 
 use super::command::{self, failed};
 use super::part;
-use super::recorded::record;
+use super::recorded::{put, record};
 use crate::cluster::voters;
 use crate::engine::Engine;
 use crate::engine::{past, records};
@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::apply::incarnate::GAP;
 use tiebeam_core::apply::retention::TREE_EVERY;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::proposal::{Acquire, Body};
 use tiebeam_core::{Path, State, Tree, diff};
 use tiebeam_devices::cell::Fault;
 use tiebeam_devices::order::{Survey, Surveyed};
@@ -27,10 +29,10 @@ use tiebeam_jobs::world::{
     CertificateOffer, CheckedCertificate, CommandWish, DebugFound, DebugWish, DerivedSecret, Part,
     SealedSecret, World,
 };
-use tiebeam_proto::canonical;
-use tiebeam_proto::record::{CommandRecord, JobRecord};
+use tiebeam_proto::record::{CommandRecord, JobRecord, Mode};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
+use tiebeam_proto::{Kind, canonical};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinError;
 
@@ -75,6 +77,17 @@ impl JobWorld {
     /// The world of a run of this job.
     pub fn new(engine: Arc<Engine>, facts: WorldFacts) -> JobWorld {
         JobWorld { engine, facts }
+    }
+
+    /// The job, if it may have commands and parts. A dry run of an act certainly does nothing,
+    /// whatever its function asks for.
+    fn acting(&self) -> Result<LiveJob, JobError> {
+        let record = self.own_job().map(|job| job.record.clone());
+        if record.is_some_and(|record| record.mode == Mode::DryRun && record.kind == Kind::Act) {
+            return Err(JobError::failed("a dry run has no commands and no parts"));
+        }
+        let none = || JobError::failed("a job that is done in one entry has no commands or parts");
+        self.facts.live.clone().ok_or_else(none)
     }
 
     /// Waits, but no longer than until the job is to stop: then there is `None`. The function
@@ -272,13 +285,23 @@ impl World for JobWorld {
     }
 
     fn command(&self, wish: CommandWish) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        let engine = self.engine.clone();
-        let live = self.facts.live.clone();
+        let (engine, live) = (self.engine.clone(), self.acting());
+        Box::pin(async move { command::run(&engine, live?, wish).await })
+    }
+
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
+        self.engine.board.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
+    }
+
+    fn clock_us(&self) -> u64 {
+        self.engine.board.clock_us()
+    }
+
+    fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {
+        let (engine, live) = (self.engine.clone(), self.acting());
         Box::pin(async move {
-            let live = live.ok_or_else(|| {
-                JobError::failed("a job that is done in one entry cannot run commands")
-            })?;
-            command::run(&engine, live, wish).await
+            let job = live?.sequence;
+            put(&engine, job, Body::Acquire(Acquire { job, lock })).await
         })
     }
 
@@ -316,12 +339,8 @@ impl World for JobWorld {
     }
 
     fn part(&self, part: Part) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
-        let (engine, live) = (self.engine.clone(), self.facts.live.clone());
-        Box::pin(async move {
-            let live = live
-                .ok_or_else(|| JobError::failed("a job that is done in one entry has no parts"))?;
-            part::run(&engine, live.sequence, part).await
-        })
+        let (engine, live) = (self.engine.clone(), self.acting());
+        Box::pin(async move { part::run(&engine, live?.sequence, part).await })
     }
 
     fn ca_fingerprint(&self) -> Result<String, JobError> {

@@ -134,6 +134,7 @@ async fn answer(engine: Arc<Engine>, from: PeerId, request: Request<Incoming>) -
         (&Method::GET, ["debug", from, to]) => debug(&engine, from, to).await,
         (&Method::POST, ["output"]) => output(&engine, &body).await,
         (&Method::POST, ["survey"]) => survey(&engine, from, &body).await,
+        (&Method::GET, ["time-left", job, key]) => time_left(&engine, job, key).await,
         (&Method::GET, ["ca-key"]) => ca_key(&engine, from),
         (&Method::GET, ["cluster-key", number]) => cluster_key(&engine, from, number),
         (&Method::POST, ["certificate"]) => certificate(&engine, from, &body),
@@ -370,6 +371,14 @@ async fn survey(engine: &Engine, from: PeerId, body: &[u8]) -> PeerAnswer {
     };
     let found = crate::pipeline::devices::survey_here(engine, survey).await;
     plain(StatusCode::OK, serde_json::to_vec(&found).unwrap_or_default())
+}
+
+/// The microseconds in which a request to a device may still be sent.
+async fn time_left(engine: &Engine, job: &str, key: &str) -> PeerAnswer {
+    match crate::pipeline::expiry::left_here(engine, (job.parse().unwrap_or(0), key)).await {
+        Some(left_us) => plain(StatusCode::OK, left_us.to_string()),
+        None => refuse(StatusCode::SERVICE_UNAVAILABLE, "this node is not the master"),
+    }
 }
 
 /// The authority's key, for a voter that does not have it yet.

@@ -170,6 +170,20 @@ impl Seen {
         self.commands.iter().filter(ran)
     }
 
+    /// Whether this is an act on a device, or a change of that device's entry.
+    pub fn is_about_device(&self, device: &str) -> bool {
+        let changes = |change: &Change| match change.path.split('/').collect::<Vec<_>>()[..] {
+            // The first devices come with their section.
+            ["devices"] => {
+                change.value.iter().chain(&change.old).any(|all| all.get(device).is_some())
+            }
+            ["devices", name, ..] => name == device,
+            _ => false,
+        };
+        self.scheduling.locks.contains(&format!("write acts/{device}"))
+            || self.change.iter().any(changes)
+    }
+
     /// Whether it is a look that went well: it decided nothing.
     pub fn is_look(&self) -> bool {
         self.kind == Some(Kind::Read) && self.outcome == Some(Outcome::Ok)

@@ -4,6 +4,7 @@ use crate::diff;
 use crate::member::JoinToken;
 use crate::notice::ClockNote;
 use crate::path::Path;
+use crate::permit::Permits;
 use crate::proposal::{Read, Write};
 use crate::schema::{self, Violation};
 use crate::state::{Credential, State};
@@ -21,6 +22,7 @@ pub(crate) struct Tried {
     pub released: Vec<u64>,
     pub join_tokens: OrdMap<Arc<str>, JoinToken>,
     pub clocks: OrdMap<u32, ClockNote>,
+    pub permits: Permits,
 }
 
 impl Tried {
@@ -64,6 +66,7 @@ impl State {
             released: Vec::new(),
             join_tokens: self.join_tokens.clone(),
             clocks: self.clocks.clone(),
+            permits: self.permits.clone(),
         }
     }
 
@@ -123,15 +126,7 @@ impl State {
                 tried.join_tokens.insert(Arc::from(id.as_str()), token);
             }
             Write::JoinTokenUsed { id, key_hash } => {
-                let token = tried.join_tokens.get_mut(id.as_str());
-                let fits = |token: &&mut JoinToken| {
-                    token.used_by.as_ref().is_none_or(|user| user == key_hash)
-                        && token.expires_us > self.clock_us
-                };
-                let Some(token) = token.filter(fits) else {
-                    return Err(refused("", "the join token was used or has expired".to_owned()));
-                };
-                token.used_by = Some(key_hash.clone());
+                self.use_join_token(tried, id, key_hash).map_err(|why| refused("", why))?;
             }
             Write::LockRelease { job } => {
                 let found = self.doubts.iter().find(|(_, doubt)| doubt.job == *job);
@@ -146,7 +141,21 @@ impl State {
             Write::ClockAccept { node, off_us } => {
                 tried.clocks.entry(*node).or_default().accepted_us = Some(*off_us);
             }
+            Write::Permit { id, permit } => {
+                tried.permits.issue(*id, permit, self.clock_us).map_err(|why| refused("", why))?;
+            }
+            Write::PermitRevoke { id } => drop(tried.permits.issued.remove(id)),
         }
+        Ok(())
+    }
+
+    fn use_join_token(&self, tried: &mut Tried, id: &str, key_hash: &str) -> Result<(), String> {
+        let fits = |token: &&mut JoinToken| {
+            token.used_by.as_ref().is_none_or(|user| user == key_hash)
+                && token.expires_us > self.clock_us
+        };
+        let token = tried.join_tokens.get_mut(id).filter(fits);
+        token.ok_or("the join token was used or has expired")?.used_by = Some(key_hash.to_owned());
         Ok(())
     }
 
@@ -159,11 +168,20 @@ impl State {
         self.credentials = tried.credentials.clone();
         self.join_tokens = tried.join_tokens.clone();
         self.clocks = tried.clocks.clone();
+        self.permits = tried.permits.clone();
         if !tried.makes_revision() {
+            self.forget_permits();
             return None;
         }
         self.revision += 1;
         self.config = tried.config.clone();
+        let touches = |section| tried.changes.iter().any(|change| change.path.starts_with(section));
+        if touches("users") || touches("groups") {
+            self.forget_permits();
+        }
+        if touches("devices") {
+            self.forget_acts();
+        }
         Some(self.revision)
     }
 }

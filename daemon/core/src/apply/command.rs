@@ -15,34 +15,41 @@ use tiebeam_proto::{ErrorCode, RpcError, Stage};
 const OUTPUT_BYTES_OF_JOB: usize = 1 << 20;
 
 impl State {
-    fn running_job(&mut self, sequence: u64) -> Option<&mut Job> {
+    pub(super) fn running_job(&mut self, sequence: u64) -> Option<&mut Job> {
         if !self.running.contains(&sequence) {
             return None;
         }
         self.jobs.get_mut(&sequence).map(Arc::make_mut)
     }
 
+    /// The answer to an intent that makes no new command.
+    fn admit_intent(&mut self, intent: &Intent) -> Option<Answer> {
+        let conflict = |text: &str| Some(refused(ErrorCode::Conflict, text));
+        let Some(job) = self.jobs.get(&intent.job).filter(|_| self.running.contains(&intent.job))
+        else {
+            return conflict("the job does not run any more");
+        };
+        match job.command(&intent.key) {
+            Some(known) if known.digest == intent.digest => Some(Answer::Done),
+            Some(_) => conflict("the job's code changed: another command had this key"),
+            None if intent.terms.restores => None,
+            None if job.cancel.is_some() => conflict("the job was cancelled"),
+            None if self.clock_us >= job.deadline_us => conflict("the job's deadline passed"),
+            None if intent.terms.counts && !job.has_acted() => {
+                let denied = self.begin_act(intent.job).err()?;
+                Some(refused(ErrorCode::Forbidden, &denied.to_string()))
+            }
+            None => None,
+        }
+    }
+
     pub(super) fn apply_intent(&mut self, entry: &mut Entry, intent: &Intent) -> Answer {
+        if let Some(answer) = self.admit_intent(intent) {
+            return answer;
+        }
         let (clock, epoch) = (self.clock_us, entry.term);
         let is_member = self.members.contains_key(&intent.node);
-        let Some(job) = self.running_job(intent.job) else {
-            return refused(ErrorCode::Conflict, "the job does not run any more");
-        };
-        if let Some(known) = job.command(&intent.key) {
-            if known.digest == intent.digest {
-                return Answer::Done;
-            }
-            return refused(
-                ErrorCode::Conflict,
-                "the job's code changed: another command had this key",
-            );
-        }
-        if job.cancel.is_some() {
-            return refused(ErrorCode::Conflict, "the job was cancelled");
-        }
-        if clock >= job.deadline_us {
-            return refused(ErrorCode::Conflict, "the job's deadline passed");
-        }
+        let job = self.running_job(intent.job).expect("the intent was admitted");
         if job.stage == Stage::Scheduled {
             job.advance(Move::Begin, intent.time).expect("a scheduled job begins");
             entry.stage(&job.record, Stage::Executed, intent.time);
@@ -56,6 +63,7 @@ impl State {
             epoch,
             ended: !is_member,
             lost: false,
+            terms: intent.terms,
         });
         // Nobody would ever say how a command on a node that was removed meanwhile ended.
         let result = if is_member { "open" } else { "refused" };

@@ -47,6 +47,7 @@ impl State {
             entry.stage(&job.record, Stage::Executed, began);
         }
         self.settle_locks(&mut job, finish);
+        self.note_act(&job, plan.outcome, finish.finished);
         entry.due();
         self.end_job(entry, job, &plan, tried, finish.finished)
     }
@@ -89,7 +90,7 @@ impl State {
             .iter()
             .filter(|command| command.result == "indeterminate")
             .map(|command| (command.name.clone(), command.node));
-        let commands: Vec<_> = open.into_iter().chain(unknown).collect();
+        let mut commands: Vec<_> = open.into_iter().chain(unknown).collect();
         for command in &mut job.record_mut().commands {
             if command.result == "open" {
                 let command = Arc::make_mut(command);
@@ -98,10 +99,18 @@ impl State {
             }
         }
         self.locks_held.release(&job.locks);
+        let mut locks = Vec::new();
+        if commands.is_empty() {
+            // An expired request holds nothing. What its node tells later becomes an addendum.
+            let expired =
+                job.record.commands.iter().filter(|one| one.result == crate::act::EXPIRED);
+            commands.extend(expired.map(|command| (command.name.clone(), command.node)));
+        } else {
+            locks = self.locks_of_doubt(&job.locks, &nodes_of(&commands));
+        }
         if commands.is_empty() {
             return;
         }
-        let locks = self.locks_of_doubt(&job.locks, &nodes_of(&commands));
         self.locks_held.take(&locks);
         let doubt = Doubt {
             job: job.record.job.to_string(),

@@ -13,6 +13,7 @@ use crate::effect::{Answer, Effect};
 use crate::job::Job;
 use crate::member::RaftId;
 use crate::path::{Path, path};
+use crate::permit::Permit;
 use crate::proposal::{Committed, Finish, Header, Plan, Skipped, Submission};
 use crate::state::{Member, State};
 use crate::tree::{Hash, Node, Tree, TreeError, sealed_digest};
@@ -253,6 +254,9 @@ impl State {
         self.members = std::iter::once((new.node, member)).collect();
         // Whoever holds one has the certificate of an authority that may be another now.
         self.join_tokens = imbl::OrdMap::new();
+        // Cluster time stood still since, and uses may have been spent.
+        let is_role = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
+        self.permits.issued = self.permits.issued.clone().into_iter().filter(is_role).collect();
         // What the others supported and which keys they had is over; what is on the disk counts.
         self.supported = imbl::OrdMap::new();
         self.clocks = imbl::OrdMap::new();

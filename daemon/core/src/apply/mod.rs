@@ -5,6 +5,7 @@
 //! kind of entry.
 
 mod access;
+mod act;
 mod change;
 mod command;
 mod evidence;
@@ -138,6 +139,8 @@ impl State {
             Body::Key(step) => self.apply_key(entry, step),
             Body::Notice(notice) => self.apply_notice(entry, notice),
             Body::Told(told) => self.apply_told(entry, told),
+            Body::Expire(expire) => self.apply_expire(entry, expire),
+            Body::Acquire(acquire) => self.apply_acquire(acquire),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The long path's beginning: submit, schedule, cancel.
 
 use super::Entry;
+use crate::act::Aim;
 use crate::effect::Answer;
 use crate::job::Job;
 use crate::proposal::{Cancel, Schedule, Submission};
@@ -19,6 +20,10 @@ impl State {
         match self.may_submit(submission) {
             Ok(right) => job.record_mut().right = right,
             Err(denied) => return self.decline(entry, job, denied, entry.header.wall),
+        }
+        let taken = |aim: &Aim| Some(format!("{}: {}", aim.device, self.taken(&aim.device)?));
+        if let Some(why) = job.aim().filter(|_| self.has_conflict(&job.locks)).and_then(taken) {
+            return self.decline(entry, job, why, entry.header.wall);
         }
         let id = job.record.job.to_string();
         entry.stage(&job.record, Stage::Submitted, submission.submitted);

@@ -1,11 +1,13 @@
-//! `/api/v1`: plain GETs for dashboards and scripts that know no RPC.
+//! `/api/v1`: plain URLs for dashboards and scripts that know no RPC.
 //!
-//! `routes` makes a call of a URL, with the same login and rights as any other call. The calls are
-//! volatile, so a dashboard writes no records. `render` gives the answer as JSON, text or a page.
+//! `routes` makes a call of a URL, with the same login and rights as any other call. GETs are
+//! volatile, so a dashboard writes no records; POSTs `start` jobs. `render` gives the answer as
+//! JSON, text or a page.
 
 mod openapi;
 mod render;
 mod routes;
+mod start;
 
 use super::answer::{self, Answer};
 use super::connection::Connection;
@@ -26,8 +28,8 @@ use tiebeam_proto::{ErrorCode, Params, RpcError};
 
 /// What the paths begin with.
 pub const PREFIX: &str = "/api/v1";
-/// As the `Allow` header names them.
-pub const METHODS: &str = "GET, HEAD, OPTIONS";
+/// Existing scripts ask for reboots there.
+const SECOND_PREFIX: &str = "/api/v2";
 
 /// A status and the error that explains it.
 struct Refusal(StatusCode, RpcError);
@@ -39,6 +41,7 @@ impl From<RpcError> for Refusal {
             ErrorCode::UnknownJobId => StatusCode::NOT_FOUND,
             ErrorCode::LoginRequired => StatusCode::UNAUTHORIZED,
             ErrorCode::Forbidden => StatusCode::FORBIDDEN,
+            ErrorCode::Conflict => StatusCode::CONFLICT,
             ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             // The jobs are unknown until an upgrade has reached every member.
             ErrorCode::NoMaster
@@ -54,6 +57,12 @@ impl From<RpcError> for Refusal {
 /// Whether a path is below [`PREFIX`].
 pub fn covers(path: &str) -> bool {
     path.strip_prefix(PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        || path.strip_prefix(SECOND_PREFIX) == Some("/reboot")
+}
+
+/// The methods of a path, as the `Allow` header names them. An unknown path gets its 404 by any.
+pub fn methods(path: &str) -> &'static str {
+    Route::find(path).map_or("GET, HEAD, POST, DELETE, OPTIONS", |(route, _)| route.methods())
 }
 
 /// Whether a person opens a route in a browser, by its address or by a link. The page that has the
@@ -69,9 +78,10 @@ pub fn is_visit(parts: &Parts) -> bool {
 /// Answers one request.
 pub async fn answer(connection: &Connection, parts: &Parts) -> Answer {
     if parts.method == Method::OPTIONS {
-        let mut answer = origin::preflight(METHODS);
+        let methods = methods(parts.uri.path());
+        let mut answer = origin::preflight(methods);
         *answer.status_mut() = StatusCode::OK;
-        answer.headers_mut().insert(ALLOW, HeaderValue::from_static(METHODS));
+        answer.headers_mut().insert(ALLOW, HeaderValue::from_static(methods));
         return answer;
     }
     let Claim::Login(credentials) = claim(&parts.headers, &connection.peer) else {
@@ -100,6 +110,7 @@ pub async fn answer(connection: &Connection, parts: &Parts) -> Answer {
 
 async fn serve(context: &Context, parts: &Parts, query: &Query) -> Result<Answer, Refusal> {
     let (route, name) = Route::find(parts.uri.path())?;
+    start::refuse_body(parts)?;
     route.check(query)?;
     let status = |devices: &str, checks: &str| {
         let params = query.status_params(devices, checks);
@@ -116,6 +127,11 @@ async fn serve(context: &Context, parts: &Parts, query: &Query) -> Result<Answer
             table => table?,
         },
         Source::Groups => exec(context, "device_list", json!({"by": "group"})).await?,
+        Source::Start(_) => return start::post(context, query).await,
+        Source::Job if parts.method == Method::DELETE => {
+            context.call("job_cancel", Params::Positional(vec![name.into()])).await?;
+            return Ok(answer::no_content());
+        }
         Source::Job => return Ok(render::object(route, &job(context, &name).await?, query)),
         Source::OpenApi => return Ok(answer::json(StatusCode::OK, &openapi::document())),
     };

@@ -4,20 +4,20 @@ use super::PREFIX;
 use super::routes::{ROUTES, Route, Source};
 use serde_json::{Map, Value, json};
 
-const REFUSALS: [(&str, &str); 7] = [
+const REFUSALS: [(&str, &str); 8] = [
     ("400", "a parameter is wrong or unknown; error.data.field names it"),
     ("401", "no login"),
     ("403", "no right, or a script of a page whose origin is not in rpc.origins"),
-    ("404", "no such device, group, check or job"),
-    ("405", "the routes take GET, HEAD and OPTIONS"),
+    ("404", "no such device, group, check, task or job"),
+    ("405", "the route takes another method; see Allow"),
+    ("409", "the advice has changed, or the request_id was used for another call"),
     ("502", "the job failed"),
     ("503", "there is no master; try again"),
 ];
 
 /// The whole document.
 pub fn document() -> Value {
-    let paths =
-        ROUTES.iter().map(|route| (route.path.to_owned(), json!({"get": operation(route)})));
+    let paths = ROUTES.iter().map(|route| (route.path.to_owned(), operations(route)));
     json!({
         "openapi": "3.1.0",
         "info": {"title": "Tiebeam", "version": env!("CARGO_PKG_VERSION")},
@@ -31,20 +31,37 @@ pub fn document() -> Value {
     })
 }
 
-fn operation(route: &Route) -> Value {
+fn operations(route: &Route) -> Value {
+    match route.source {
+        Source::Start(_) => json!({"post": operation(route, "201")}),
+        Source::Job => {
+            let mut cancel = operation(route, "204");
+            cancel["summary"] = json!("Cancel a job");
+            cancel["responses"]["204"] = json!({"description": "the job stops, or has ended"});
+            json!({"get": operation(route, "200"), "delete": cancel})
+        }
+        _ => json!({"get": operation(route, "200")}),
+    }
+}
+
+fn operation(route: &Route, success: &str) -> Value {
     let in_path = route.path.split_once('{').map(|(_, name)| {
         let name = name.trim_end_matches('}');
         json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}})
     });
-    let in_query = route.parameters().iter().map(|(name, about)| {
-        let kind = if name.ends_with("_s") { "integer" } else { "string" };
-        json!({"name": name, "in": "query", "description": about, "schema": {"type": kind}})
-    });
+    let in_query =
+        route.mandatory().iter().chain(route.parameters()).map(|pair @ (name, about)| {
+            let kind = if name.ends_with("_s") { "integer" } else { "string" };
+            json!({
+                "name": name, "in": "query", "description": about, "schema": {"type": kind},
+                "required": route.mandatory().contains(pair),
+            })
+        });
     let mut content = json!({"application/json": {"schema": schema(route.source)}});
     if route.source != Source::OpenApi {
         (content["text/plain"], content["text/html"]) = (json!({}), json!({}));
     }
-    let mut responses = json!({"200": {"description": route.summary, "content": content}});
+    let mut responses = json!({success: {"description": route.summary, "content": content}});
     for (status, about) in REFUSALS {
         responses[status] = json!({"description": about});
     }
@@ -69,6 +86,9 @@ fn schema(source: Source) -> Value {
                 "status",
                 json!({"status": status, "outcome": text, "error": text, "result": {}}),
             )
+        }
+        Source::Start(_) => {
+            object("task_id", json!({"task_id": text, "task_name": text, "tc_worker_id": text}))
         }
         Source::OpenApi => json!({"type": "object"}),
     }

@@ -6,12 +6,13 @@ use super::PREFIX;
 use super::routes::{Format, Query, Route};
 use crate::answer::{self, Answer};
 use http::StatusCode;
-use http::header::{CONTENT_SECURITY_POLICY, HeaderValue};
+use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFRESH};
 use serde_json::{Value, json};
 use tiebeam_proto::rows::{self, Concern};
 use tiebeam_proto::{RpcError, natural};
 
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
+const POLICY: &str =
+    "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'";
 const STYLE: &str = include_str!("page.css");
 
 /// The answer for `{columns, rows}`.
@@ -45,7 +46,12 @@ pub fn object(route: &Route, value: &Value, query: &Query) -> Answer {
         Format::Json => answer::json(StatusCode::OK, value),
         Format::Text => answer::text(StatusCode::OK, yaml().trim_end()),
         Format::Html => {
-            page(StatusCode::OK, route.summary, &format!("<pre>{}</pre>", escaped(&yaml())))
+            let mut answer =
+                page(StatusCode::OK, route.summary, &format!("<pre>{}</pre>", escaped(&yaml())));
+            if value["status"] == "RUNNING" {
+                answer.headers_mut().insert(REFRESH, HeaderValue::from_static("3"));
+            }
+            answer
         }
     }
 }
@@ -101,7 +107,7 @@ fn html(columns: &[&str], rows: &[&Value], query: &Query) -> String {
         format!("<th scope=\"col\" align=\"left\">{}</th>", link("", pairs, column))
     };
     let line = |row: &&Value| {
-        let cells = columns.iter().map(|column| html_cell(column, &rows::cell(&row[column])));
+        let cells = columns.iter().map(|column| html_cell(column, row));
         format!("<tr>{}</tr>\n", String::from_iter(cells))
     };
     let head: String = columns.iter().map(heading).collect();
@@ -109,8 +115,27 @@ fn html(columns: &[&str], rows: &[&Value], query: &Query) -> String {
     format!("<table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody>\n</table>")
 }
 
-fn html_cell(column: &str, text: &str) -> String {
+/// The advice of a row with its reason; as a button if the caller may follow it.
+fn advice(row: &Value) -> String {
+    let [device, rule, text, because] =
+        ["device", "advice.rule", "advice", "advice.because"].map(|key| rows::cell(&row[key]));
+    let (text, reason) = (escaped(&text), escaped(&format!("{rule}: {because}")));
+    if row["advice.call"].is_null() {
+        return format!("{text} <small>{reason}</small>");
+    }
+    let pairs = [("h", device.as_str()), ("rule", &rule), ("format", "html")];
+    let query =
+        escaped(&form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish());
+    format!(
+        "<form method=\"post\" action=\"{PREFIX}/advice?{query}\">\
+         <input type=\"submit\" value=\"{text}\"> <small>{reason}</small></form>"
+    )
+}
+
+fn html_cell(column: &str, row: &Value) -> String {
+    let text = &*rows::cell(&row[column]);
     let content = match (column, rows::concern(text)) {
+        ("advice", _) if row["advice.rule"].is_string() => advice(row),
         ("device", _) => link(&format!("{PREFIX}/hostinfo"), [("h", text)], text),
         ("group", _) => link(&format!("{PREFIX}/status"), [("g", text)], text),
         (_, Some(Concern::Bad)) => format!("<b class=\"bad\">{}</b>", escaped(text)),

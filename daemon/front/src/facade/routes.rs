@@ -1,6 +1,6 @@
 //! The one table of routes, from which requests are answered and the OpenAPI document is made.
 
-use super::PREFIX;
+use super::{PREFIX, SECOND_PREFIX};
 use http::header::ACCEPT;
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
@@ -26,8 +26,10 @@ pub enum Source {
     CheckOrDevice,
     /// `device_list`.
     Groups,
-    /// `job_info`.
+    /// `job_info`; DELETE is `job_cancel`.
     Job,
+    /// A POST that starts a job; with the parameters that say which, all of them mandatory.
+    Start(&'static [(&'static str, &'static str)]),
     /// This table.
     OpenApi,
 }
@@ -41,7 +43,7 @@ const fn checks(checks: &'static str) -> Source {
 }
 
 /// Every route; the first one also answers at the prefix itself.
-pub static ROUTES: [Route; 10] = [
+pub static ROUTES: [Route; 13] = [
     route("/status", "Devices", checks("")),
     route("/status/{name}", "One check, or one device", Source::CheckOrDevice),
     route("/status-{check}", "One check", checks("{}")),
@@ -55,8 +57,25 @@ pub static ROUTES: [Route; 10] = [
     ),
     route("/group-list", "Groups", Source::Groups),
     route("/jobs/{id}", "One job", Source::Job),
+    route(
+        "/jobs",
+        "Start a task",
+        Source::Start(&[("tc_worker_id", "a device"), ("task_name", TASKS)]),
+    ),
+    route("/reboot", "Reboot devices", Source::Start(&[("h", "names, ranges, label=value")])),
+    route(
+        "/advice",
+        "Follow advice",
+        Source::Start(&[("h", "a device"), ("rule", "the advice that its row showed")]),
+    ),
     route("/openapi.json", "These routes", Source::OpenApi),
 ];
+
+const TASKS: &str = "ping, status, reboot, ipmi_on, _off, _cycle, _reset, _list, or a program";
+
+/// What every POST takes.
+const OF_STARTS: [(&str, &str); 3] =
+    [PARAMETERS[0], ("reason", "for the record"), ("request_id", "makes a retry safe")];
 
 /// The parameters of a query. A route takes the first few of them.
 const PARAMETERS: [(&str, &str); 9] = [
@@ -74,7 +93,11 @@ const PARAMETERS: [(&str, &str); 9] = [
 impl Route {
     /// The route of a path, and what stands for its placeholder.
     pub fn find(path: &str) -> Result<(&'static Route, String), RpcError> {
-        let path = path.strip_prefix(PREFIX).unwrap_or(path).trim_end_matches('/');
+        let path = path
+            .strip_prefix(PREFIX)
+            .or(path.strip_prefix(SECOND_PREFIX))
+            .unwrap_or(path)
+            .trim_end_matches('/');
         let rest = |route: &Route| match route.path.split_once('{') {
             Some((fixed, _)) => path.strip_prefix(fixed).filter(|rest| !rest.is_empty()),
             None => (route.path == path || path.is_empty()).then_some(""),
@@ -85,20 +108,36 @@ impl Route {
         Ok((route, percent_decode_str(rest).decode_utf8_lossy().into_owned()))
     }
 
-    /// The names and meanings of the query's parameters.
+    /// As the `Allow` header names them.
+    pub fn methods(&self) -> &'static str {
+        match self.source {
+            Source::Start(_) => "POST, OPTIONS",
+            Source::Job => "GET, HEAD, DELETE, OPTIONS",
+            _ => "GET, HEAD, OPTIONS",
+        }
+    }
+
+    /// The names and meanings of the query's mandatory parameters.
+    pub fn mandatory(&self) -> &'static [(&'static str, &'static str)] {
+        if let Source::Start(own) = self.source { own } else { &[] }
+    }
+
+    /// The same of the optional ones.
     pub fn parameters(&self) -> &'static [(&'static str, &'static str)] {
         match self.source {
             Source::Status { devices: "", .. } | Source::CheckOrDevice => &PARAMETERS,
             Source::Status { .. } => &PARAMETERS[..5],
             Source::Groups => &PARAMETERS[..2],
             Source::Job => &PARAMETERS[..1],
+            Source::Start(_) => &OF_STARTS,
             Source::OpenApi => &[],
         }
     }
 
     /// Refuses a parameter that the route would not look at: a misspelt filter must not show all.
     pub fn check(&self, query: &Query) -> Result<(), RpcError> {
-        let known: Vec<&str> = self.parameters().iter().map(|(name, _)| *name).collect();
+        let known: Vec<&str> =
+            self.mandatory().iter().chain(self.parameters()).map(|(name, _)| *name).collect();
         for (name, value) in &query.pairs {
             if !known.contains(&name.as_str()) {
                 let error = RpcError::invalid(name, "this route has no such parameter");
@@ -114,7 +153,10 @@ impl Route {
         if self.path == "/hostinfo" && !query.names_devices() {
             return Err(RpcError::invalid("h", "name a device"));
         }
-        Ok(())
+        match self.mandatory().iter().find(|(name, _)| query.values(&[name]).count() != 1) {
+            Some((name, about)) => Err(RpcError::invalid(name, format!("give this once: {about}"))),
+            None => Ok(()),
+        }
     }
 }
 
@@ -171,6 +213,11 @@ impl Query {
     pub fn values<'a>(&'a self, names: &'a [&str]) -> impl Iterator<Item = &'a str> {
         let named = self.pairs.iter().filter(|(name, _)| names.contains(&name.as_str()));
         named.map(|(_, value)| value.as_str())
+    }
+
+    /// The value of one parameter.
+    pub fn value(&self, name: &str) -> Option<&str> {
+        self.pairs.iter().rfind(|(own, _)| own == name).map(|(_, value)| value.as_str())
     }
 
     /// Whether the query chooses devices.

@@ -18,7 +18,7 @@ pub(crate) static JOB: Job = Job {
                       rollback brings a secret back.",
         params: &[Param::must("name", Type::Line, "its name")],
         examples: &[r#"{"name": "bmc-old"}"#],
-        state_check: |state, params| edit::check(state, params, remove),
+        state_check: |state, _, params| edit::check(state, params, remove),
         ..edit::DECLARATION
     },
     run: |run| Box::pin(credential_remove(run)),

@@ -30,7 +30,7 @@ pub(crate) static JOB: Job = Job {
             Param::may("ipmi", Type::Bool, "allow IPMI, where passwords can be guessed; false"),
         ],
         examples: &[r#"{"name": "bmc-old", "user": "ops", "secret": "wonderland-9"}"#],
-        state_check: |state, params| edit::check(state, params, set),
+        state_check: |state, _, params| edit::check(state, params, set),
         ..edit::DECLARATION
     },
     run: |run| Box::pin(credential_set(run)),

@@ -1,25 +1,27 @@
-//! `device_define`: stores a profile or a program.
+//! `device_define`: stores a profile, a program or a rule of advice.
 
 use super::edit::{self, Edited};
-use super::given;
+use super::{advice, given};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_devices::advice::Rule;
 use tiebeam_devices::entry::check_name;
 use tiebeam_devices::registry::{Registry, numbers_as_texts};
 use tiebeam_proto::RpcError;
 
 /// The parameter that says which kind of definition is meant.
-pub(super) const WHAT: Param = Param::must("what", Type::Line, "profile or program");
+pub(super) const WHAT: Param = Param::must("what", Type::Line, "profile, program or advice");
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_define",
         group: "devices",
-        summary: "Store a profile for devices, or a program that checks them",
+        summary: "Store a profile for devices, a program, or a rule of advice",
         description: "Replaces the definition as a whole. A profile has fields of device_set; the \
                       profile `default` lies under all others. A program is `{argv, on, reads, \
-                      timeout_s, credential}` and becomes a check of device_status.",
+                      timeout_s, credential, acts, rekeys}`: a check of device_status, or with \
+                      `acts` a task of device_run. Advice is `{when, do, with}` or `{when, say}`.",
         params: &[
             WHAT,
             Param::must("name", Type::Line, "letters, digits, `-` and `_`"),
@@ -29,7 +31,7 @@ pub(crate) static JOB: Job = Job {
             r#"{"what": "profile", "name": "r750", "as": {"ssh": {"user": "root"}}}"#,
             r#"{"what": "program", "name": "ib", "as": {"argv": ["check_ib"], "on": "device"}}"#,
         ],
-        state_check: |state, params| edit::check(state, params, define),
+        state_check: |state, _, params| edit::check(state, params, define),
         ..edit::DECLARATION
     },
     run: |run| Box::pin(device_define(run)),
@@ -39,8 +41,9 @@ pub(crate) static JOB: Job = Job {
 pub(super) fn section(params: &Params) -> Result<&'static str, RpcError> {
     match given::text(params, "what") {
         "profile" => Ok("profiles"),
+        "advice" => Ok("advice"),
         "program" => Ok("programs"),
-        _ => Err(RpcError::invalid("what", "give profile or program")),
+        _ => Err(RpcError::invalid("what", "give profile, program or advice")),
     }
 }
 
@@ -53,6 +56,9 @@ fn define(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> 
     check_name("name", name)?;
     let mut fields = params.get("as").cloned().unwrap_or_default();
     numbers_as_texts(&mut fields);
+    if section(params)? == "advice" {
+        advice::call_of(&Rule::read(registry, name, &fields)?, "any")?;
+    }
     edit::entries(registry, section(params)?).insert(name.to_owned(), fields);
     Ok(Edited::of([name]))
 }

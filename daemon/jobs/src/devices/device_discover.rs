@@ -46,7 +46,7 @@ pub(crate) static JOB: Job = Job {
             within(params, "port", 1..=65_535)?;
             within(params, "at_once", 1..=128)
         },
-        state_check: check,
+        state_check: |state, _, params| check(state, params),
         since_level: level::DEVICES,
         ..Declaration::ACT
     },

@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
             Param::may("groups", Type::Lines, "groups to add to each device"),
         ],
         examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],
-        state_check: |state, params| edit::check(state, params, add),
+        state_check: |state, _, params| edit::check(state, params, add),
         ..edit::DECLARATION
     },
     run: |run| Box::pin(edit::run(run, "devices", add)),

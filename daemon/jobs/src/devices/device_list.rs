@@ -1,6 +1,7 @@
 //! `device_list`: what the registry says, without a look at any machine.
 
-use super::given::{self, DEVICES_OR_ALL, LOOKERS};
+use super::given::{self, DEVICES_OR_ALL};
+use super::rights::{self, LOOKERS};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -8,7 +9,6 @@ use tiebeam_core::declaration::{Declaration, Param, Type};
 use tiebeam_core::level;
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::hostlist::fold;
-use tiebeam_devices::registry::Registry;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -25,6 +25,7 @@ pub(crate) static JOB: Job = Job {
             _ => Err(RpcError::invalid("by", "give device or group")),
         },
         state_check: given::check_devices,
+        scope: Some(rights::scope_of_look),
         since_level: level::DEVICES,
         ..Declaration::READ
     },
@@ -32,7 +33,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_list(run: Run) -> Result<Value, JobError> {
-    let devices = given::devices(&Registry::of(&run.state().config), run.params())?;
+    let devices = given::devices(&rights::visible(&run.state(), run.principal()), run.params())?;
     if run.text("by") == Some("group") {
         return Ok(groups(&devices));
     }

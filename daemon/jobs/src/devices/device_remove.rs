@@ -17,7 +17,7 @@ pub(crate) static JOB: Job = Job {
                       device_import can bring those back. Returns `{removed, summary}`.",
         params: &[DEVICES],
         examples: &[r#"{"devices": "n[0003-0004]"}"#],
-        state_check: given::check_devices,
+        state_check: |state, _, params| edit::check(state, params, remove),
         ..edit::DECLARATION
     },
     run: |run| Box::pin(edit::run(run, "devices", remove)),

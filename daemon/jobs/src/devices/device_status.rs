@@ -1,13 +1,14 @@
 //! `device_status`: looks at devices and returns one table.
 
-use super::given::{self, DEVICES_OR_ALL, LOOKERS};
+use super::advice::{self, Adviser};
+use super::given::{self, DEVICES_OR_ALL};
+use super::rights::{self, LOOKERS};
 use super::survey;
 use crate::error::within;
 use crate::{Job, JobError, Run};
-use futures_util::future::join;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, Params, Principal, Type};
 use tiebeam_core::{State, level};
 use tiebeam_devices::cell::Miss;
 use tiebeam_devices::check::Check;
@@ -51,6 +52,7 @@ pub(crate) static JOB: Job = Job {
             within(params, "timeout_s", 1..=SLOW_S)
         },
         state_check: check,
+        scope: Some(rights::scope_of_look),
         since_level: level::DEVICES,
         ..Declaration::READ
     },
@@ -68,8 +70,8 @@ fn choose(registry: &Registry, params: &Params, sinfo: Vec<&str>) -> Result<Vec<
     selector.choose(&given::selectors(params)).map(Vec::from_iter)
 }
 
-fn check(state: &State, params: &Params) -> Result<(), RpcError> {
-    let registry = Registry::of(&state.config);
+fn check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
+    let registry = rights::visible(state, caller);
     query(&registry, params)?;
     choose(&registry, params, Vec::new()).map(drop)
 }
@@ -85,8 +87,11 @@ fn with_reason(said: &BTreeMap<String, Result<Finding, Miss>>) -> Result<Vec<&st
 }
 
 async fn device_status(run: Run) -> Result<Value, JobError> {
-    let (registry, params) = (Registry::of(&run.state().config), run.params());
-    let query = query(&registry, params)?;
+    let (registry, params) = (rights::visible(&run.state(), run.principal()), run.params());
+    let mut query = query(&registry, params)?;
+    if query.is_overview() {
+        query.unlisted = advice::checks(&registry.rules());
+    }
     let limits = |usual_s: i64| Survey {
         timeout_s: run.int("timeout_s").unwrap_or(usual_s).unsigned_abs(),
         max_age_s: run.int("max_age_s").unwrap_or(5).unsigned_abs(),
@@ -103,14 +108,10 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
     let columns = query.checks(&devices);
     let is_slow = |c: &Check| c.logs_in() || matches!(c, Check::State | Check::Program(_));
     let base = limits(if columns.iter().any(is_slow) { SLOW_S } else { QUICK_S });
-    let of_slurm: Vec<Check> = columns.into_iter().filter(Check::asks_slurm).collect();
-    let unasked: &[Device] = if of_slurm.is_empty() || !said.is_empty() { &[] } else { &devices };
-    let checks = |device: &Device| query.checks(std::slice::from_ref(device));
-    let looks = survey::devices(&run, &registry, &devices, &base, &checks);
-    let (mut findings, said_now) = join(looks, survey::slurm(&run, unasked, &base)).await;
-    for (name, said) in said.into_iter().chain(said_now) {
-        let said = said.unwrap_or_else(|miss| Finding::missed(&of_slurm, &miss));
-        findings.entry(name).or_default().cells.extend(said.cells);
-    }
-    Ok(query.table(&devices, findings))
+    let findings = survey::for_table(&run, &registry, (&query, &devices), &base, said).await;
+    let state = run.world().newest();
+    let adviser = query.is_overview().then(|| Adviser::new(&state, run.principal(), &registry));
+    Ok(query.table(&devices, findings, |device, row| {
+        adviser.iter().for_each(|adviser| adviser.annotate(device, row, devices.len() == 1));
+    }))
 }

@@ -1,4 +1,4 @@
-//! `device_undefine`: removes a profile or a program.
+//! `device_undefine`: removes a profile, a program or a rule of advice.
 
 use super::device_define::{WHAT, section};
 use super::edit::{self, Edited};
@@ -13,11 +13,11 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_undefine",
         group: "devices",
-        summary: "Remove a profile or a program",
+        summary: "Remove a profile, a program or a rule of advice",
         description: "A definition that a device or a profile needs is not removed.",
         params: &[WHAT, Param::must("name", Type::Line, "its name")],
         examples: &[r#"{"what": "profile", "name": "r750"}"#],
-        state_check: |state, params| edit::check(state, params, undefine),
+        state_check: |state, _, params| edit::check(state, params, undefine),
         ..edit::DECLARATION
     },
     run: |run| Box::pin(device_undefine(run)),

@@ -32,7 +32,7 @@ impl Edited {
 pub(super) type Edit = fn(&mut Registry, &Params) -> Result<Edited, RpcError>;
 
 /// What the declarations of these jobs share. Rules span the sections, and an edit takes
-/// milliseconds, so each job locks all four.
+/// milliseconds, so each job locks them all.
 pub(super) const DECLARATION: Declaration = Declaration {
     locks: |_, _| DEVICE_SECTIONS.iter().map(Lock::write).collect(),
     since_level: level::DEVICES,
@@ -67,7 +67,7 @@ pub(super) fn plan(run: &Run, edit: Edit) -> Result<(Registry, Edited), JobError
     Ok(edited(&run.state(), run.params(), edit)?)
 }
 
-/// Makes an edit of devices, profiles or programs and writes it.
+/// Makes an edit of devices, profiles, programs or advice and writes it.
 pub(super) async fn run(run: Run, section: &str, edit: Edit) -> Result<Value, JobError> {
     let (mut registry, Edited { names, warnings }) = plan(&run, edit)?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
@@ -88,6 +88,7 @@ pub(super) async fn run(run: Run, section: &str, edit: Edit) -> Result<Value, Jo
 /// The entries of a section.
 pub(super) fn entries<'a>(registry: &'a mut Registry, section: &str) -> &'a mut Section {
     match section {
+        "advice" => &mut registry.advice,
         "profiles" => &mut registry.profiles,
         "programs" => &mut registry.programs,
         _ => &mut registry.devices,

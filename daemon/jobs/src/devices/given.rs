@@ -1,8 +1,9 @@
 //! Parameters that jobs on devices have in common, read alike at admission and in the job.
 
+use super::rights;
 use serde_json::Value;
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Param, Params, Type};
+use tiebeam_core::declaration::{Param, Params, Principal, Type};
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::select::{self, Selector};
@@ -16,12 +17,15 @@ pub(super) const DEVICES: Param = Param::must(
 );
 /// The same where it may be left out and then means all.
 pub(super) const DEVICES_OR_ALL: Param = Param { mandatory: false, ..DEVICES };
-/// The groups that may look at devices.
-pub(super) const LOOKERS: &[&str] = &["root", "exaadm", "monitor"];
 
 /// A text parameter; empty if it was not given.
 pub(super) fn text<'a>(params: &'a Params, name: &str) -> &'a str {
     params.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// A flag; false if it was not given.
+pub(super) fn flag(params: &Params, name: &str) -> bool {
+    params.get(name) == Some(&Value::Bool(true))
 }
 
 /// The texts of a list parameter.
@@ -41,6 +45,10 @@ pub(super) fn devices(registry: &Registry, params: &Params) -> Result<Vec<Device
 }
 
 /// Refuses a call whose `devices` names something unknown.
-pub(super) fn check_devices(state: &State, params: &Params) -> Result<(), RpcError> {
-    Selector::new(&Registry::of(&state.config).devices).choose(&selectors(params)).map(drop)
+pub(super) fn check_devices(
+    state: &State,
+    caller: Principal<'_>,
+    params: &Params,
+) -> Result<(), RpcError> {
+    Selector::new(&rights::visible(state, caller).devices).choose(&selectors(params)).map(drop)
 }

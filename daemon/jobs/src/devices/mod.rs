@@ -1,20 +1,30 @@
 //! The jobs of the group `devices`. Those that change the registry share `edit`; those that look at
-//! machines share `survey`; `tally` is how both kinds answer.
+//! machines share `survey`; `tally` is how both kinds answer. Those that change machines share
+//! `act`, and `rights` says who may without being an administrator.
 
+mod act;
+mod advice;
 pub mod credential_remove;
 pub mod credential_set;
 pub mod device_define;
 pub mod device_discover;
+pub mod device_hold;
 pub mod device_import;
 pub mod device_list;
 pub mod device_power;
+pub mod device_reboot;
+pub mod device_release;
 pub mod device_remove;
+pub mod device_run;
 pub mod device_set;
 pub mod device_status;
 pub mod device_trust;
 pub mod device_undefine;
 mod edit;
 mod given;
-mod membership;
+pub mod permit_issue;
+pub mod permit_list;
+pub mod permit_revoke;
+mod rights;
 mod survey;
 mod tally;

@@ -1,7 +1,7 @@
 //! Sending surveys to the members that reach the devices.
 
 use crate::{Run, select};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_devices::cell::{Fault, Miss};
@@ -9,6 +9,7 @@ use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::order::{Finding, Question, Survey, Surveyed};
 use tiebeam_devices::registry::Registry;
+use tiebeam_devices::table::Query;
 
 /// Devices in one request to a member, whose body is limited.
 const TARGETS_MAX: usize = 1000;
@@ -27,17 +28,26 @@ pub(super) fn members(run: &Run, via: &[String]) -> Result<Vec<u32>, Miss> {
 }
 
 /// The cell of a device whose members are all away.
-pub(super) fn nobody() -> Miss {
+fn nobody() -> Miss {
     Fault::Failed.because("no member of `via` is online")
 }
 
 /// Asks one member after the other, until one is able to look.
 pub(super) async fn ask(run: &Run, via: &[String], survey: Survey) -> Surveyed {
+    Ok(ask_any(run, via, survey).await?.1)
+}
+
+/// The same with the member that looked.
+pub(super) async fn ask_any(
+    run: &Run,
+    via: &[String],
+    survey: Survey,
+) -> Result<(u32, BTreeMap<String, Finding>), Miss> {
     let mut first_failure = None;
     for node in members(run, via)? {
         match run.world().survey(node, survey.clone()).await {
             Err(miss) if miss.fault == Fault::Failed => drop(first_failure.get_or_insert(miss)),
-            answer => return answer,
+            answer => return Ok((node, answer?)),
         }
     }
     Err(first_failure.unwrap_or_else(nobody))
@@ -95,6 +105,31 @@ pub(super) async fn devices(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
+/// The findings for a table. `said` is what Slurm has said already, if it was asked.
+pub(super) async fn for_table(
+    run: &Run,
+    registry: &Registry,
+    (query, chosen): (&Query, &[Device]),
+    base: &Survey,
+    said: BTreeMap<String, Result<Finding, Miss>>,
+) -> BTreeMap<String, Finding> {
+    let of_slurm: Vec<Check> = query.checks(chosen).into_iter().filter(Check::asks_slurm).collect();
+    let unasked = if of_slurm.is_empty() || !said.is_empty() { &[] } else { chosen };
+    let checks = |device: &Device| query.checks(std::slice::from_ref(device));
+    let looks = devices(run, registry, chosen, base, &checks);
+    let (mut findings, said_now) = join(looks, slurm(run, unasked, base)).await;
+    for (name, said) in said.into_iter().chain(said_now) {
+        let said = said.unwrap_or_else(|miss| Finding::missed(&of_slurm, &miss));
+        findings.entry(name).or_default().cells.extend(said.cells);
+    }
+    findings
+}
+
+/// The members that are asked about Slurm. Without `via`, any that has Slurm's programs will do.
+pub(super) fn via_slurm(via: &[String]) -> Vec<String> {
+    if via.is_empty() { vec!["all".to_owned()] } else { via.to_vec() }
+}
+
 /// What Slurm says of each device that has a scheduler, or why Slurm could not be asked.
 pub(super) async fn slurm(
     run: &Run,
@@ -102,12 +137,10 @@ pub(super) async fn slurm(
     base: &Survey,
 ) -> BTreeMap<String, Result<Finding, Miss>> {
     let groups = by_via(devices.iter().filter(|device| device.entry.scheduler.is_some()));
-    // Any member that has Slurm's programs will do.
-    let any = ["all".to_owned()];
     let survey = Survey { question: Question::Slurm, ..base.clone() };
     let mut asked = Vec::new();
     for via in groups.keys() {
-        asked.push(ask(run, if via.is_empty() { &any } else { via }, survey.clone()));
+        asked.push(async { ask(run, &via_slurm(via), survey.clone()).await });
     }
     let answers = join_all(asked).await;
     let unknown =

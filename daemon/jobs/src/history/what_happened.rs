@@ -4,6 +4,7 @@ use crate::error::{invalid, within};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use tiebeam_core::act::PastAct;
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
 use tiebeam_core::{Path, State, level};
 use tiebeam_proto::time::Time;
@@ -27,8 +28,9 @@ pub(crate) static JOB: Job = Job {
         summary: "Tell what happened, the answer first, then everything in order",
         description: "Returns `{answers, rows, left_out, from, to}`. A row is `{time, kind, who, \
                       what, text, job, reason, count, log, record}`; successful reads have none. \
-                      `about` is a path (`app/web`), a node, a user or a job's id; if a name is \
-                      several of them, write `user:eve`, `node:n12` or `path:app`. Without `since` \
+                      `about` is a path (`app/web`), a node, a device, a user or a job's id; if a \
+                      name is several of them, write `user:eve`, `node:n12`, `device:n12` or \
+                      `path:app`. Without `since` \
                       it looks back an hour, and for a path as far as the history goes. `off_s` \
                       says by how much the clock was ahead that a time was corrected from. Who may \
                       not see all jobs gets their own.",
@@ -65,6 +67,7 @@ enum About {
     Everything,
     Path(Path),
     Node(u32),
+    Device(String),
     User(String),
     Job(String),
 }
@@ -81,6 +84,7 @@ impl About {
         let unknown = |what: &str| JobError::failed(format!("there is no {what}"));
         match text.split_once(':') {
             Some(("user", name)) => return Ok(About::User(name.to_owned())),
+            Some(("device", name)) => return Ok(About::Device(name.to_owned())),
             Some(("job", id)) => return Ok(About::Job(id.to_owned())),
             Some(("node", name)) => {
                 return node(name).map(About::Node).ok_or_else(|| unknown(text));
@@ -101,6 +105,9 @@ impl About {
             (true, None, None) => Ok(About::User(text.to_owned())),
             (false, Some(node), None) => Ok(About::Node(node)),
             (false, None, Some(path)) => Ok(About::Path(path)),
+            (false, None, None) if may_know && state.config.at(&["devices", text]).is_some() => {
+                Ok(About::Device(text.to_owned()))
+            }
             (false, None, None) => Err(JobError::failed(format!(
                 "{text} is no path, node, user or job; of one that is gone write user:{text}, \
                  node:{text} or path:{text}"
@@ -136,6 +143,11 @@ impl Story {
         let rows = rows(&placed, names);
         Ok(Story { placed, rows })
     }
+
+    fn rows_of(self, fits: impl Fn(&&Placed) -> bool) -> Vec<Row> {
+        let own: BTreeSet<u64> = self.placed.iter().filter(fits).map(|one| one.index).collect();
+        self.rows.into_iter().filter(|row| own.contains(&row.record)).collect()
+    }
 }
 
 async fn what_happened(run: Run) -> Result<Value, JobError> {
@@ -158,10 +170,12 @@ async fn what_happened(run: Run) -> Result<Value, JobError> {
         About::Node(node) => {
             let story = Story::read(&run, &names, from, until).await?;
             let answers = answers::of_node(node, &story.placed, &names);
-            let own: BTreeSet<u64> =
-                story.placed.iter().filter(|one| is_of(one, node)).map(|one| one.index).collect();
-            let rows = story.rows.into_iter().filter(|row| own.contains(&row.record)).collect();
-            (answers, rows, from)
+            (answers, story.rows_of(|one| is_of(one, node)), from)
+        }
+        About::Device(device) => {
+            let story = Story::read(&run, &names, from, until).await?;
+            let rows = story.rows_of(|one| one.seen.is_about_device(&device));
+            (vec![last_act(&state, &device), answers::counts(&rows)], rows, from)
         }
         About::User(user) => {
             let story = Story::read(&run, &names, from, until).await?;
@@ -188,6 +202,17 @@ async fn what_happened(run: Run) -> Result<Value, JobError> {
         "from": from,
         "to": to,
     }))
+}
+
+fn last_act(state: &State, device: &str) -> String {
+    let Some(PastAct { job, user, aim, outcome, time, .. }) = state.acts_on(device).last() else {
+        return format!("No act on {device} is known.");
+    };
+    format!(
+        "The last act on {device} was {} by {user} at {time} ({job}): {}.",
+        aim.verb,
+        outcome.name()
+    )
 }
 
 /// Whether something has to do with a node: it tells of it, or ran there.

@@ -3,7 +3,8 @@
 use crate::error::invalid;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
+use tiebeam_core::admit::check_params;
+use tiebeam_core::declaration::{Declaration, Param, Params, Principal, Secrecy, Type};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -12,9 +13,9 @@ pub(crate) static JOB: Job = Job {
         group: "users",
         summary: "Tell whether a user may run a job, and why",
         description: "Returns `{allowed: true, rule}` or `{allowed: false, why}`. `params` matter \
-                      where a user may do something for themself. It is the same check that a \
-                      call goes through. About somebody else only root and members of exaadm may \
-                      ask.",
+                      where a user may do something for themself, or by a permit. It is the same \
+                      check that a call goes through. About somebody else only root and members of \
+                      exaadm may ask.",
         params: &[
             Param::must("job", Type::Name, "the job's name"),
             Param::may("username", Type::Name, "whom it is about; the caller if not given"),
@@ -55,7 +56,11 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
     let none = Map::new();
     let params = run.param("params").and_then(Value::as_object).unwrap_or(&none);
     let guarded = users::guards_root(&state, user, name, params);
-    Ok(match (state.may(user, &crate::needs(&job.declaration, params)), guarded) {
+    // Permits are compared with parameters in the form that admission gives them.
+    let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
+    let asked = Principal { user, ..run.principal() };
+    let needs = crate::needs_of(&state, asked, &job.declaration, &admitted);
+    Ok(match (state.may(user, &needs), guarded) {
         (Ok(_), Some(why)) => json!({"allowed": false, "why": why}),
         (Ok(rule), None) => json!({"allowed": true, "rule": rule.to_string()}),
         (Err(denied), _) => json!({"allowed": false, "why": denied.to_string()}),

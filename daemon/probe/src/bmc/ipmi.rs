@@ -6,11 +6,12 @@
 use super::{Conversation, Purpose, Report};
 use crate::child::{self, Ended, OUTPUT_BYTES_MAX};
 use crate::limits::with_socket;
-use crate::net;
+use crate::{expiry, net};
 use std::net::SocketAddr;
+use tiebeam_devices::act::Power;
 use tiebeam_devices::cell::{self, Fault, Miss};
 use tiebeam_devices::entry::{Identity, Pins};
-use tiebeam_devices::order::{Power, System};
+use tiebeam_devices::order::System;
 use tokio::net::UdpSocket;
 
 /// "Get Channel Authentication Capabilities" outside a session: RMCP header, session header, and
@@ -47,12 +48,18 @@ pub async fn talk(mut conversation: Conversation<'_>) -> Result<Report, Miss> {
         conversation.check_identity(&system)?;
     }
     let mut sent = String::new();
-    if let Purpose::Switch(to) = conversation.purpose {
-        let ended = ipmitool(&conversation, cipher, &["chassis", "power", to.word()]).await?;
+    if let Purpose::Switch { to, needed_s } = conversation.purpose {
+        let word = match to {
+            Power::SoftOff => "soft",
+            Power::Reset => "reset",
+            Power::On | Power::Off => to.word(),
+        };
+        expiry::check(needed_s)?;
+        let ended = ipmitool(&conversation, cipher, &["chassis", "power", word]).await?;
         if ended.errors.contains("Insufficient privilege") {
             return Err(Fault::Refused.because(ended.complaint()));
         }
-        sent = cell::line(&format!("power {}: {}{}", to.word(), ended.output, ended.errors));
+        sent = cell::line(&format!("power {word}: {}{}", ended.output, ended.errors));
     }
     Ok(Report {
         pins: Pins { cipher: Some(cipher), ..Pins::default() },
@@ -68,7 +75,7 @@ async fn ipmitool(
 ) -> Result<Ended, Miss> {
     let Conversation { address, login, purpose, .. } = conversation;
     // The least level that the words need, so an account that may only read works for looks.
-    let level = if matches!(purpose, Purpose::Switch(_)) { "OPERATOR" } else { "USER" };
+    let level = if matches!(purpose, Purpose::Switch { .. }) { "OPERATOR" } else { "USER" };
     let mut command = child::command("ipmitool");
     command.args(["-I", "lanplus", "-C", &cipher.to_string(), "-N", "1", "-R", "2", "-L", level]);
     command.args(["-H", &address.ip().to_string(), "-p", &address.port().to_string()]);

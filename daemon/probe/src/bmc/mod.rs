@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tiebeam_devices::act::Power;
 use tiebeam_devices::cell::{self, Cell, Fault, Miss};
 use tiebeam_devices::entry::{Bmc, Pins, Protocol, Target};
-use tiebeam_devices::order::{Login, Logins, Power, System};
+use tiebeam_devices::order::{Login, Logins, System};
 
 /// BMCs lock accounts and addresses after a few wrong passwords.
 pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
@@ -65,8 +66,8 @@ pub enum Purpose {
     Trust,
     /// All systems; a key without a pin is taken.
     Discover,
-    /// One request to the right machine.
-    Switch(Power),
+    /// One request to the right machine, if so many seconds of the act are left.
+    Switch { to: Power, needed_s: u64 },
 }
 
 /// What a conversation brought.

@@ -3,15 +3,19 @@
 
 use super::https::Client;
 use super::{Conversation, Purpose, Report};
+use crate::expiry;
 use serde_json::{Value, json};
+use tiebeam_devices::act::Power;
 use tiebeam_devices::cell::{self, Fault, Miss};
 use tiebeam_devices::entry::{Identity, Pins};
-use tiebeam_devices::order::{Power, System};
+use tiebeam_devices::order::System;
 use tiebeam_devices::select::texts;
 
 const ROOT: &str = "/redfish/v1/";
 /// Members of a collection that are looked at: a large enclosure has 17 chassis.
 const MEMBERS_MAX: usize = 64;
+/// Tasks that are looked at, the newest: each costs a request.
+const TASKS_MAX: usize = 12;
 
 /// Has one conversation.
 pub async fn talk(conversation: Conversation<'_>) -> Result<Report, Miss> {
@@ -37,13 +41,42 @@ async fn all_systems(client: &mut Client<'_>) -> Result<Report, Miss> {
 
 async fn own_system(client: &mut Client<'_>) -> Result<Report, Miss> {
     let (path, resource) = find(client).await?;
-    let system = describe(&path, &resource);
+    let mut system = describe(&path, &resource);
     client.conversation.check_identity(&system)?;
+    if client.conversation.purpose == Purpose::Identify {
+        // Many BMCs stay at the last step of the self-test, or at OSBootStarted, for good.
+        let is_self_test = |step: &String| step.ends_with("Started") && step != "OSBootStarted";
+        let step = text(&resource["BootProgress"]["LastState"]).filter(is_self_test);
+        system.starting = step.filter(|_| system.power.as_deref() != Some("off"));
+        let task = update_task(client).await;
+        (system.has_told_tasks, system.updating) = (task.is_ok(), task.unwrap_or_default());
+    }
     let sent = match client.conversation.purpose {
-        Purpose::Switch(to) => reset(client, &resource, to).await?,
+        Purpose::Switch { to, needed_s } => reset(client, &resource, to, needed_s).await?,
         _ => String::new(),
     };
     Ok(Report { pins: Pins { system: Some(path), ..Pins::default() }, systems: vec![system], sent })
+}
+
+/// The name of a running task that writes firmware. Makers mark such tasks in their own words.
+async fn update_task(client: &mut Client<'_>) -> Result<Option<String>, Miss> {
+    let mut resource = client.get(ROOT).await?;
+    // The root links to the task service, and the service to its collection, under one name.
+    for _ in 0..2 {
+        let Some(path) = text(&resource["Tasks"]["@odata.id"]) else { return Ok(None) };
+        resource = client.get(&path).await?;
+    }
+    let links = resource["Members"].as_array().into_iter().flatten().rev().take(TASKS_MAX);
+    for path in links.filter_map(|link| text(&link["@odata.id"])).collect::<Vec<_>>() {
+        let task = client.get(&path).await?;
+        let words = task.to_string().to_lowercase();
+        if matches!(task["TaskState"].as_str(), Some("Starting" | "Running"))
+            && ["update", "firmware", "flash"].iter().any(|word| words.contains(word))
+        {
+            return Ok(text(&task["Name"]).or(Some(path)));
+        }
+    }
+    Ok(None)
 }
 
 fn id_of(path: &str) -> &str {
@@ -118,7 +151,7 @@ fn describe(path: &str, resource: &Value) -> System {
         },
         power: field("PowerState").map(known),
         health: text(&resource["Status"]["HealthRollup"]).or(text(&resource["Status"]["Health"])),
-        reset_types: Vec::new(),
+        ..System::default()
     }
 }
 
@@ -140,18 +173,26 @@ async fn reset_types(client: &mut Client<'_>, system: &Value) -> Result<Vec<Stri
 }
 
 /// Sends a reset type that the BMC lists, to the address that the BMC names.
-async fn reset(client: &mut Client<'_>, system: &Value, to: Power) -> Result<String, Miss> {
+async fn reset(
+    client: &mut Client<'_>,
+    system: &Value,
+    to: Power,
+    needed_s: u64,
+) -> Result<String, Miss> {
     let place = reset_action(system)["target"].as_str();
     let place = place.ok_or_else(|| Fault::Refused.because("the BMC offers no power action"))?;
     let listed = reset_types(client, system).await?;
     let fitting: &[&str] = match to {
         Power::On => &["On", "ForceOn"],
         Power::Off => &["ForceOff"],
+        Power::SoftOff => &["GracefulShutdown"],
+        Power::Reset => &["ForceRestart"],
     };
     let is_listed = |kind: &&&str| listed.is_empty() || listed.iter().any(|one| one == **kind);
     let Some(kind) = fitting.iter().find(is_listed) else {
         return Err(Fault::Refused.because(format!("the BMC offers only {}", listed.join(", "))));
     };
+    expiry::check(needed_s)?;
     let answer = match client.post(place, &json!({"ResetType": kind})).await {
         Ok(answer) => answer,
         // The request may have arrived.

@@ -19,9 +19,11 @@ const KILLED: &str = "137";
 pub type Facts = Result<BTreeMap<Check, Cell>, Miss>;
 
 /// The commands whose output is a fact.
-fn source(check: &Check) -> Option<String> {
+fn source(target: &Target, check: &Check) -> Option<String> {
+    let boot_id = target.ssh.as_ref().map_or(&[][..], |way| &way.boot_id);
     let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
     Some(match check {
+        Check::Boot if !boot_id.is_empty() => super::line(boot_id),
         Check::Boot => first_word("sys/kernel/random/boot_id"),
         Check::Uptime => first_word("uptime"),
         Check::Load => first_word("loadavg"),
@@ -41,7 +43,7 @@ fn source(check: &Check) -> Option<String> {
 /// costs only its own cell.
 pub async fn ask(target: &Target, logins: &Logins, checks: &[&Check]) -> Facts {
     let facts = checks.iter().enumerate().filter_map(|(at, check)| {
-        Some(format!(" (o=$(exec 2>&1; {}); echo fact {at} $? $o) &", source(check)?))
+        Some(format!(" (o=$(exec 2>&1; {}); echo fact {at} $? $o) &", source(target, check)?))
     });
     let script = format!("{PRELUDE}{} wait", facts.collect::<String>());
     let ended = super::run(target, logins, &script, LIMIT).await?;

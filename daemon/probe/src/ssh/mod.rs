@@ -95,6 +95,11 @@ pub fn quoted(word: &str) -> String {
     format!("'{}'", word.chars().map(escape).collect::<String>())
 }
 
+/// A command for the device's shell.
+pub fn line(argv: &[String]) -> String {
+    Vec::from_iter(argv.iter().map(|word| quoted(word))).join(" ")
+}
+
 /// The option that puts the cheap key exchange first among those that the site allows for a host.
 async fn key_exchanges(host: &str) -> Option<String> {
     let mut ssh = child::command("ssh");

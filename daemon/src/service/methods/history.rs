@@ -9,11 +9,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::select::Selector;
 use tiebeam_proto::record::JobRecord;
-use tiebeam_proto::report;
+use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{ErrorCode, RpcError, Stage};
+use tiebeam_proto::{canonical, report};
 use tiebeamd_front::seam::{Call, MethodClass};
-use tiebeamd_store::history::{PAGE_RECORDS_MAX, Request};
+use tiebeamd_store::history::{HistoryError, PAGE_RECORDS_MAX, Page, Request};
 
 pub(super) const JOB_HISTORY: Method = Method {
     name: "job_history",
@@ -21,17 +24,18 @@ pub(super) const JOB_HISTORY: Method = Method {
     right: Right::LoggedIn,
     arguments: &["filter"],
     signatures: &[&["struct"], &["struct", "struct"]],
-    help: "job_history(filter): {records, cursor}; filter by name, user, node, outcome, stage, \
-           since, until, revision, job, with limit and cursor; `missing` lists the chain's \
+    help: "job_history(filter): {records, cursor}; filter by name, user, node, device, outcome, \
+           stage, since, until, revision, job, with limit and cursor; `missing` lists the chain's \
            numbers that this node does not have, if there are any",
     run: |engine, call, arguments| Box::pin(job_history(engine, call, arguments)),
 };
 
 async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
-    let request = Request::read(a.value(0))?;
+    let mut request = Request::read(a.value(0))?;
     let user = user_of(&call).to_owned();
     let state = engine.board.state();
     let sees_all = state.sees_every_job(&user);
+    request.filter.device = request.filter.device.map(|name| own_name(&state, name));
     let only_live = request.filter.stage.is_some_and(|stage| stage < Stage::Finished);
     if !only_live {
         wait_for_stamps(&engine, &state).await;
@@ -44,26 +48,20 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
     if only_live {
         return Ok(json!({"records": records, "cursor": null}));
     }
-    let limit = request.limit;
-    let reader = engine.history.clone();
     // Looked at first: a gap that is filled meanwhile may have had what the page lacks.
     let missing = engine.history.gaps(state.chain.floor_index.max(1));
     let page = tokio::task::spawn_blocking(move || {
-        let visible_to = (!sees_all).then_some(user.as_str());
-        reader.search(&request.filter, visible_to, request.cursor.as_deref(), limit)
+        search(&engine, &request, (!sees_all).then_some(user.as_str()))
     });
     let failed = || RpcError::new(ErrorCode::Internal, "the history cannot be searched");
-    let page = page.await.map_err(|_| failed())?.map_err(|error| {
-        use tiebeamd_store::history::HistoryError as E;
-        match error {
-            E::BadFilter { field, .. } => {
-                RpcError::new(ErrorCode::InvalidArguments, error.to_string()).field(field)
-            }
-            E::NotInThisVersion(field) => RpcError::not_in_this_version(field),
-            error => {
-                tracing::error!(error = %report::chain(&error), "history");
-                failed()
-            }
+    let page = page.await.map_err(|_| failed())?.map_err(|error| match error {
+        HistoryError::BadFilter { field, .. } => {
+            RpcError::new(ErrorCode::InvalidArguments, error.to_string()).field(field)
+        }
+        HistoryError::NotInThisVersion(field) => RpcError::not_in_this_version(field),
+        error => {
+            tracing::error!(error = %report::chain(&error), "history");
+            failed()
         }
     })?;
     add_page(&mut records, page.records);
@@ -73,6 +71,29 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
         answer["missing"] = json!(missing);
     }
     Ok(answer)
+}
+
+/// Records have a device's own name. A device that is gone is found under the name that it had.
+fn own_name(state: &State, name: String) -> String {
+    let registry = Registry::of(&state.config);
+    Selector::new(&registry.devices).own_name(&name).map_or(name, str::to_owned)
+}
+
+fn search(
+    engine: &Engine,
+    request: &Request,
+    visible_to: Option<&str>,
+) -> Result<Page, HistoryError> {
+    let Request { filter, cursor, limit } = request;
+    let mut page = engine.history.search(filter, visible_to, cursor.as_deref(), *limit)?;
+    let Some(device) = &filter.device else { return Ok(page) };
+    for summary in std::mem::take(&mut page.records) {
+        let record = engine.history.job(summary["job"].as_str().unwrap_or_default())?;
+        if record.is_some_and(|record| Seen::read(&record.canonical).is_about_device(device)) {
+            page.records.push(summary);
+        }
+    }
+    Ok(page)
 }
 
 /// Longest wait for committed stamps: they come every 20 ms.
@@ -118,6 +139,10 @@ fn fits(record: &JobRecord, request: &Request) -> bool {
         && filter.node.is_none_or(|node| {
             node == record.scheduling.master || record.commands.iter().any(|c| c.node == node)
         })
+        && filter
+            .device
+            .as_ref()
+            .is_none_or(|device| Seen::read(&canonical::of_sorted(record)).is_about_device(device))
         && filter.outcome.is_none_or(|outcome| record.outcome == Some(outcome))
         && filter.revision.is_none_or(|revision| record.result.result_revision == Some(revision))
         && filter.since.is_none_or(|since| submitted >= since)

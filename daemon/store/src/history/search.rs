@@ -32,6 +32,9 @@ const BUDGET: usize = 100_000;
 /// Outlines that are read from the hot index at once.
 const OUTLINES: usize = 32;
 
+/// What the names of jobs on devices begin with.
+const DEVICE_JOBS: &str = "device_";
+
 /// What to look for; an empty filter finds everything that the caller may see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
@@ -53,6 +56,9 @@ pub struct Filter {
     pub revision: Option<u64>,
     /// Its id; finds its addenda too.
     pub job: Option<String>,
+    /// A device. The indexes know none, so this only keeps the jobs that change or act on any
+    /// device; the caller reads their records.
+    pub device: Option<String>,
     /// A word in it: refused, it comes with a later version.
     pub text: Option<String>,
 }
@@ -109,6 +115,7 @@ impl Request {
             "name" => filter.name = Some(text()?),
             "user" => filter.user = Some(text()?),
             "job" => filter.job = Some(text()?),
+            "device" => filter.device = Some(text()?),
             "node" => {
                 let node = u32::try_from(number()?).map_err(|_| wrong(key, "a node id"))?;
                 filter.node = Some(node);
@@ -137,7 +144,8 @@ impl Request {
                 let shown: String = key.chars().filter(|c| !c.is_control()).take(64).collect();
                 let error = format!("`{shown}` is not a key of the filter");
                 return Err(RpcError::new(ErrorCode::InvalidArguments, error).field(shown).hint(
-                    "name, user, node, outcome, stage, since, until, revision, job, cursor, limit",
+                    "name, user, node, device, outcome, stage, since, until, revision, job, \
+                     cursor, limit",
                 ));
             }
         }
@@ -157,6 +165,7 @@ impl Filter {
             && facts.subject != Subject::Other
             && self.name.as_ref().is_none_or(|name| *name == facts.name && facts.job().is_some())
             && self.user.as_ref().is_none_or(|user| *user == facts.user)
+            && (self.device.is_none() || facts.name.starts_with(DEVICE_JOBS) && !facts.is_read())
             && self.node.is_none_or(|node| facts.nodes.contains(&node))
             && self.outcome.is_none_or(|outcome| facts.outcome == Some(outcome))
             && self.stage.is_none_or(|stage| facts.stage() == Some(stage))
@@ -175,6 +184,7 @@ impl Filter {
         self.may_hold(outline.times)
             && self.name.as_ref().is_none_or(|name| outline.names.contains(&name.as_str()))
             && self.user.as_ref().is_none_or(|name| user(name))
+            && (self.device.is_none() || outline.names.iter().any(|n| n.starts_with(DEVICE_JOBS)))
             && visible_to.is_none_or(user)
             && self.node.is_none_or(|node| outline.nodes.iter().any(|set| set.contains(&node)))
     }

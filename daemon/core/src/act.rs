@@ -1,0 +1,132 @@
+//! What State knows of jobs that act on devices. All of it comes with
+//! [`level::ACTS`](crate::level::ACTS); no older entry has any of these fields.
+
+use crate::job::Job;
+use crate::lock::Lock;
+use crate::state::State;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::time::Time;
+
+/// Acts that State keeps of each device.
+pub const KEPT_MAX: usize = 8;
+/// A day of cluster time.
+pub const DAY_US: u64 = 86_400_000_000;
+/// Time between the end of a request's own time and its expiry: clocks of members differ in speed.
+pub const EXPIRY_MARGIN_US: u64 = 10_000_000;
+/// The result of a request of which nothing is known but that it sends nothing any more.
+pub const EXPIRED: &str = "expired";
+/// The key under which a job records the name of the advice that it follows.
+pub const ADVICE_KEY: &str = "advice";
+
+/// What admission found out about a call on devices.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scope {
+    /// The caller's permits that cover the call.
+    pub permits: Vec<u64>,
+    /// What the job does itself; `None` if it only looks, or leaves the acts to its parts.
+    pub aim: Option<Aim>,
+}
+
+/// One act on one device.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Aim {
+    /// The device's own name.
+    pub device: String,
+    /// `reboot`, `off`, the name of a program.
+    pub verb: String,
+    /// Whether the act counts for `per_day`.
+    pub restarts: bool,
+    /// The member that the act may take down.
+    pub member: Option<u32>,
+}
+
+/// How a command of an act differs from other commands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// Nothing stops the command once it has begun, and after its time it sends nothing.
+    pub expires: bool,
+    /// The command goes to the device itself. The first such command uses a permit.
+    pub counts: bool,
+    /// The command takes back what the job has begun, and so runs although the job is to stop.
+    pub restores: bool,
+}
+
+impl Terms {
+    pub(crate) fn are_usual(&self) -> bool {
+        *self == Terms::default()
+    }
+}
+
+/// An act that has ended after at least one request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PastAct {
+    /// The job's id.
+    pub job: Arc<str>,
+    /// The job's user.
+    pub user: Arc<str>,
+    /// What was done.
+    pub aim: Aim,
+    /// How the job ended.
+    pub outcome: Outcome,
+    /// Cluster time of the end.
+    pub ended_us: u64,
+    /// The same by the wall clock, for display.
+    pub time: Time,
+    /// The advice that the act followed.
+    pub advice: Option<String>,
+}
+
+impl PastAct {
+    /// Whether this is a restart of the last 24 hours.
+    pub fn counts_today(&self, clock_us: u64) -> bool {
+        self.aim.restarts && clock_us.saturating_sub(self.ended_us) < DAY_US
+    }
+}
+
+/// The lock of the job that acts on a device.
+pub fn lock(device: &str) -> Lock {
+    Lock::write(format!("acts/{device}"))
+}
+
+impl Job {
+    /// The act that this job does itself.
+    pub fn aim(&self) -> Option<&Aim> {
+        self.needs.scope.as_ref()?.aim.as_ref()
+    }
+
+    /// Whether a request to the device has an intent.
+    pub fn has_acted(&self) -> bool {
+        self.commands.iter().any(|command| command.terms.counts)
+    }
+
+    /// The key of this job among the parts of `whole`, if it is one of them.
+    pub fn part_key(&self, whole: &Job) -> Option<&str> {
+        let request = &self.record.request;
+        let id = request.request_id.as_ref().filter(|_| request.protocol == "internal")?;
+        id.strip_prefix(&*whole.record.job)?.strip_prefix('/')
+    }
+}
+
+impl State {
+    /// The last acts on a device, the oldest first.
+    pub fn acts_on(&self, device: &str) -> &[PastAct] {
+        self.acts.get(device).map_or(&[], Vec::as_slice)
+    }
+
+    /// Why no act on a device may begin now. Acts do not queue: a second cycle would follow the
+    /// first.
+    pub fn taken(&self, device: &str) -> Option<String> {
+        let lock = lock(device);
+        let live = self.jobs.values().find(|job| !job.has_ended() && job.locks.contains(&lock));
+        let doubt = self.doubts.values().find(|doubt| doubt.locks.contains(&lock));
+        live.map(|job| format!("job {} acts on it already", job.record.job))
+            .or(doubt.map(|doubt| format!("job {} holds it in doubt; see lock_list", doubt.job)))
+    }
+
+    /// The part of a job with this key, if that part is live.
+    pub fn live_part(&self, whole: &Job, key: &str) -> Option<&Arc<Job>> {
+        self.jobs.values().find(|job| job.part_key(whole) == Some(key))
+    }
+}

@@ -1,0 +1,167 @@
+//! Acts on devices: the use of a permit, expiry, a lock taken on the way, the last acts.
+
+use super::Entry;
+use crate::act::{ADVICE_KEY, EXPIRED, EXPIRY_MARGIN_US, KEPT_MAX, PastAct};
+use crate::effect::Answer;
+use crate::job::Job;
+use crate::proposal::{Acquire, Expire};
+use crate::state::{Denied, Rule, State};
+use std::sync::Arc;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::time::Time;
+
+impl State {
+    /// Checks the rights once more before a job's first request, because a drain may have taken
+    /// days, and counts the use of a permit.
+    pub(super) fn begin_act(&mut self, sequence: u64) -> Result<(), Denied> {
+        let job = self.jobs[&sequence].clone();
+        let rule = self.may(&job.record.user, &job.needs)?;
+        if let Rule::Permit(id) = rule {
+            self.permits.spend(id);
+        }
+        self.running_job(sequence).expect("the job runs").record_mut().right = Some(rule.word());
+        Ok(())
+    }
+
+    pub(super) fn apply_expire(&mut self, entry: &mut Entry, expire: &Expire) -> Answer {
+        let clock_us = self.clock_us;
+        let Some(job) = self.running_job(expire.job) else { return Answer::Done };
+        let due = job.unsettled_requests().find(|(_, command)| {
+            command.key == expire.key
+                && command.deadline_us.saturating_add(EXPIRY_MARGIN_US) <= clock_us
+        });
+        let Some((at, node)) = due.map(|(at, command)| (at, command.node)) else {
+            return Answer::Done;
+        };
+        job.commands[at].ended = true;
+        let record = Arc::make_mut(&mut job.record_mut().commands[at]);
+        record.result = EXPIRED.to_owned();
+        record.evidence.get_or_insert_with(|| "its node did not say in time how it ended".into());
+        record.log = entry.behind(&record.log);
+        entry.command(job, &expire.key, node, EXPIRED);
+        entry.due();
+        Answer::Done
+    }
+
+    pub(super) fn apply_acquire(&mut self, Acquire { job, lock }: &Acquire) -> Answer {
+        let wanted = std::slice::from_ref(lock);
+        if !self.locks_held.conflicts(wanted)
+            && let Some(job) = self.running_job(*job)
+        {
+            job.locks = job.locks.iter().chain(wanted).cloned().collect();
+            job.record_mut().scheduling.locks = job.locks.iter().map(ToString::to_string).collect();
+            self.locks_held.take(wanted);
+        }
+        Answer::Done
+    }
+
+    /// Notes a job that has sent something among the last acts of its device.
+    pub(super) fn note_act(&mut self, job: &Job, outcome: Outcome, time: Time) {
+        let Some(aim) = job.aim().filter(|_| job.has_acted()) else { return };
+        let mut acts = self.acts_on(&aim.device).to_vec();
+        if acts.len() >= KEPT_MAX {
+            // Other acts must not push out the restarts that `per_day` counts.
+            acts.remove(acts.iter().position(|act| !act.counts_today(self.clock_us)).unwrap_or(0));
+        }
+        acts.push(PastAct {
+            job: job.record.job.clone(),
+            user: job.record.user.clone(),
+            aim: aim.clone(),
+            outcome,
+            ended_us: self.clock_us,
+            time,
+            advice: job.recorded.get(ADVICE_KEY).and_then(|name| Some(name.as_str()?.to_owned())),
+        });
+        self.acts.insert(Arc::from(aim.device.as_str()), acts);
+    }
+
+    /// Drops the acts of devices that are not registered any more.
+    pub(super) fn forget_acts(&mut self) {
+        let gone = self.acts.keys().filter(|name| self.config.at(&["devices", name]).is_none());
+        for name in gone.cloned().collect::<Vec<_>>() {
+            self.acts.remove(&name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::act::{self, Aim, Scope, Terms};
+    use crate::fixture::{self, apply, archived, command_ended};
+    use crate::permit::Permit;
+    use crate::proposal::{Body, Finish, Intent, Needs, Plan, Schedule, Submission};
+
+    /// A State in which only a permit with so many uses allows acts.
+    fn permitted(uses: u64) -> State {
+        let mut state = fixture::state();
+        let to = fixture::submission(&state).user.to_string();
+        let permit = Permit { to, by: "root".into(), uses: Some(uses), ..Permit::default() };
+        state.permits.issue(1, &permit, 0).unwrap();
+        state
+    }
+
+    fn begin(state: &mut State, device: &str, restarts: bool) -> u64 {
+        let aim = Some(Aim { device: device.into(), restarts, ..Aim::default() });
+        let scope = Some(Box::new(Scope { permits: vec![1], aim }));
+        let needs = Arc::new(Needs { scope, ..Needs::default() });
+        let call =
+            Submission { needs, locks: [act::lock(device)].into(), ..fixture::submission(state) };
+        apply(state, Body::Submit(Box::new(call)));
+        let job = state.last_job;
+        apply(state, Body::Schedule(Schedule { job, time: Time(0) }));
+        job
+    }
+
+    fn is_sent(state: &mut State, job: u64, node: u32) -> bool {
+        let Body::Intent(usual) = fixture::intent(node) else { unreachable!() };
+        let terms = Terms { expires: true, counts: true, restores: false };
+        matches!(apply(state, Body::Intent(Intent { job, terms, ..usual })).0, Answer::Done)
+    }
+
+    fn fail(state: &mut State, job: u64) {
+        let plan = Plan::ended(state.revision, Outcome::Failed, "no rung worked");
+        apply(
+            state,
+            Body::Finish(Box::new(Finish { job, plan, executed: None, finished: Time(0) })),
+        );
+    }
+
+    #[test]
+    fn of_two_admitted_jobs_one_gets_the_last_use_and_keeps_it() {
+        let state = &mut permitted(1);
+        let (first, second) = (begin(state, "n1", true), begin(state, "n2", true));
+        assert!(is_sent(state, second, 11));
+        assert!(!is_sent(state, first, 11));
+        assert!(is_sent(state, second, 12), "its next rung");
+    }
+
+    #[test]
+    fn a_request_expires_only_after_its_time_and_late_news_is_an_addendum() {
+        let state = &mut permitted(1);
+        let job = begin(state, "n1", true);
+        is_sent(state, job, 11);
+        for (waited_us, result) in [(EXPIRY_MARGIN_US - 9, "open"), (9, EXPIRED)] {
+            state.clock_us += waited_us;
+            apply(state, Body::Expire(Expire { job, key: "run-n11".into() }));
+            assert_eq!(state.jobs[&job].record.commands[0].result, result);
+        }
+        fail(state, job);
+        assert_eq!((state.taken("n1"), state.acts_on("n1")[0].outcome), (None, Outcome::Failed));
+        assert_eq!(archived(apply(state, command_ended("ok")).1).len(), 1);
+        assert!(state.doubts.is_empty());
+    }
+
+    #[test]
+    fn other_acts_do_not_make_a_restart_forgotten() {
+        let state = &mut permitted(99);
+        for nth in 0..2 * KEPT_MAX {
+            let job = begin(state, "n1", nth == 0);
+            // Node 12 is no member, so the request has ended at once.
+            is_sent(state, job, 12);
+            fail(state, job);
+        }
+        assert_eq!(state.acts_on("n1").len(), KEPT_MAX);
+        assert!(state.acts_on("n1")[0].counts_today(state.clock_us));
+    }
+}

@@ -1,0 +1,116 @@
+//! Permits: rights to do some acts on some devices.
+//!
+//! Which permits cover a call is decided at admission and travels in the call's
+//! [`Scope`](crate::act::Scope); a permit never changes what it covers. Apply decides whether one
+//! of them still holds, and counts its uses, so two masters cannot spend one use twice.
+
+use crate::act::Scope;
+use crate::state::State;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use tiebeam_proto::time::Time;
+
+/// The groups whose members act without a permit, and issue permits.
+pub const ISSUERS: &[&str] = &["root", "exaadm"];
+
+/// One permit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permit {
+    /// A user, or `group:` and a group of users.
+    pub to: String,
+    /// Jobs, each perhaps with a verb: `device_power/cycle`.
+    pub may: Vec<String>,
+    /// Selectors of devices.
+    pub devices: Vec<String>,
+    /// The issuer.
+    pub by: String,
+    /// Cluster time of its end. In a plan: the microseconds that it lasts.
+    pub expires_us: Option<u64>,
+    /// The same by the wall clock, for display.
+    pub until: Option<Time>,
+    /// Devices that may still be acted on.
+    pub uses: Option<u64>,
+}
+
+/// The permits of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Permits {
+    /// The number of the last one. Records name permits, so no number is used twice.
+    pub last: u64,
+    /// By number.
+    pub issued: OrdMap<u64, Permit>,
+}
+
+impl Permits {
+    pub(crate) fn never_had_any(&self) -> bool {
+        self.last == 0
+    }
+
+    /// Keeps a new permit.
+    pub(crate) fn issue(&mut self, id: u64, permit: &Permit, clock_us: u64) -> Result<(), String> {
+        if id <= self.last {
+            return Err("another permit was issued at the same moment; call again".to_owned());
+        }
+        let expires_us = permit.expires_us.map(|lasts| clock_us.saturating_add(lasts));
+        self.issued.insert(id, Permit { expires_us, ..permit.clone() });
+        self.last = id;
+        Ok(())
+    }
+
+    /// Counts one use.
+    pub(crate) fn spend(&mut self, id: u64) {
+        if let Some(Permit { uses: Some(left), .. }) = self.issued.get_mut(&id) {
+            *left = left.saturating_sub(1);
+        }
+    }
+}
+
+impl Permit {
+    /// Whether the permit is neither expired nor used up.
+    pub fn is_valid(&self, clock_us: u64) -> bool {
+        self.uses != Some(0) && self.expires_us.is_none_or(|end| clock_us < end)
+    }
+
+    /// The section and the name of the holder's entry.
+    pub fn holder(&self) -> [&str; 2] {
+        self.to.strip_prefix("group:").map_or(["users", &self.to], |group| ["groups", group])
+    }
+}
+
+impl State {
+    /// Whether a user acts without a permit.
+    pub fn is_issuer(&self, user: &str) -> bool {
+        self.is_enabled(user) && (user == "root" || self.is_in_any(user, ISSUERS))
+    }
+
+    /// The valid permits of a user.
+    pub fn permits_of<'a>(
+        &'a self,
+        user: &str,
+        clock_us: u64,
+    ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
+        let is_held = move |permit: &Permit| match permit.holder() {
+            ["groups", group] => self.is_in_any(user, &[group]),
+            [_, name] => name == user,
+        };
+        self.permits.issued.iter().filter(move |(_, one)| one.is_valid(clock_us) && is_held(one))
+    }
+
+    /// The permit that allows a call. One without a count comes first, which saves the others.
+    pub(crate) fn permit_for(&self, user: &str, scope: &Scope) -> Option<u64> {
+        let covering = self.permits_of(user, self.clock_us);
+        let covering = covering.filter(|(id, _)| scope.permits.contains(id));
+        covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id)
+    }
+
+    /// Drops the permits that have ended. A later user of the same name must not inherit one.
+    pub(crate) fn forget_permits(&mut self) {
+        let ended = self.permits.issued.iter().filter(|(_, permit)| {
+            let has_holder = self.config.at(&permit.holder()).is_some();
+            !(permit.is_valid(self.clock_us) && has_holder && self.is_issuer(&permit.by))
+        });
+        for id in ended.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.permits.issued.remove(&id);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! One request that changes something, as a job hands it to the probe.
+//!
+//! An intent holds the digest of this JSON. A later field must therefore be left out where it has
+//! its default, or a job that an older version began would end in doubt.
+
+use crate::entry::Target;
+use crate::order::{Grant, Logins};
+use crate::outlet::Feed;
+use crate::program::Program;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Exit status: certainly nothing was sent. After any other status a look decides.
+pub const NOT_SENT: u8 = 3;
+/// Exit status: something was sent, and did not do all that it should.
+pub const INCOMPLETE: u8 = 4;
+
+/// Seconds at the end of a request's time in which a BMC gets nothing: its answer may take as long.
+pub const ANSWER_S: u64 = 30;
+/// Seconds of a cycle's time that are kept for the pause and for switching on.
+pub const BACK_ON_S: u64 = 70;
+/// Seconds in which a request to a BMC or an outlet may begin.
+const BEGIN_S: u64 = 30;
+
+/// The order for one request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Act {
+    /// The device.
+    pub target: Target,
+    /// The credentials that the step needs.
+    pub logins: Logins,
+    /// What is to be done.
+    pub to: Step,
+    /// What the acting member's settings say of a program; added on that member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grant: Option<Result<Grant, String>>,
+}
+
+/// What one process does.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "each variant explains its fields")]
+pub enum Step {
+    /// Asks the system to reboot.
+    Ssh,
+    /// Off, read off within `down_s`, on, read on. By the BMC if there are no feeds.
+    Cycle { down_s: u64, feeds: Vec<Feed> },
+    /// Switches outlets on.
+    Feed(Vec<Feed>),
+    /// Runs a site's program with these further placeholders.
+    Program { program: Program, words: BTreeMap<String, String> },
+    /// Changes what Slurm does with its `node`; `reason` marks the drain of this job.
+    Slurm { change: Draining, node: String, reason: String },
+    /// One request to the BMC.
+    #[serde(untagged)]
+    Power(Power),
+}
+
+/// A change in the scheduler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Draining {
+    /// Lets no new job begin.
+    Drain,
+    /// Takes this job's own drain back.
+    Undrain,
+    /// Brings a restarted machine back into service.
+    Resume,
+}
+
+/// What the reasons of Tiebeam's drains begin with; the job's id follows.
+pub const DRAIN_MARK: &str = "tiebeam job ";
+/// What the output of a change begins with that has left somebody else's reason alone.
+pub const REASON_KEPT: &str = "Slurm keeps its reason: ";
+
+/// A request to a BMC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Power {
+    /// On.
+    On,
+    /// Off at once.
+    Off,
+    /// The system shuts down first.
+    SoftOff,
+    /// A restart without a power cut.
+    Reset,
+}
+
+impl Power {
+    /// The power that the request leads to, as cells say it.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Power::On | Power::Reset => "on",
+            Power::Off | Power::SoftOff => "off",
+        }
+    }
+
+    /// On or off, by its word.
+    pub fn named(word: &str) -> Option<Power> {
+        [Power::On, Power::Off].into_iter().find(|power| power.word() == word)
+    }
+}
+
+impl Step {
+    /// Seconds from the intent after which the step sends nothing.
+    pub fn seconds(&self) -> u64 {
+        match self {
+            Step::Ssh => 15,
+            Step::Power(_) | Step::Feed(_) => BEGIN_S + ANSWER_S,
+            Step::Cycle { down_s, .. } => BEGIN_S + down_s + BACK_ON_S,
+            Step::Program { program, .. } => BEGIN_S + program.seconds(),
+            Step::Slurm { .. } => 30,
+        }
+    }
+
+    /// The names of the credentials that the step needs.
+    pub fn credentials<'a>(&'a self, target: &'a Target) -> Vec<&'a String> {
+        let of_ssh = target.ssh.iter().flat_map(|ssh| &ssh.credential);
+        match self {
+            Step::Cycle { feeds, .. } | Step::Feed(feeds) if !feeds.is_empty() => {
+                feeds.iter().map(|feed| &feed.credential).collect()
+            }
+            Step::Power(_) | Step::Cycle { .. } => {
+                target.bmc.iter().flat_map(|bmc| &bmc.credential).collect()
+            }
+            Step::Ssh => of_ssh.collect(),
+            Step::Program { program, .. } => of_ssh.chain(&program.credential).collect(),
+            Step::Slurm { .. } | Step::Feed(_) => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The ladder: ever harder ways to restart a machine, and which of them a machine is fit for.
+
+use crate::act::{Power, Step};
+use crate::entry::Device;
+use crate::outlet::Feed;
+use crate::registry::Registry;
+use crate::sight::Sight;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The name of the program that tells a person.
+const TELL: &str = "tell";
+
+/// One way to restart a machine. `daemon/docs/acts.md` says what each one sends.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+#[expect(missing_docs, reason = "the manual has the table of rungs")]
+pub enum Rung {
+    Ssh,
+    Reset,
+    Cycle,
+    Outlet,
+    Program(String),
+    Tell,
+}
+
+/// The ladder of a device that names none.
+pub const USUAL: [Rung; 5] = [Rung::Ssh, Rung::Reset, Rung::Cycle, Rung::Outlet, Rung::Tell];
+
+impl TryFrom<String> for Rung {
+    type Error = &'static str;
+
+    fn try_from(name: String) -> Result<Rung, &'static str> {
+        let program = name.strip_prefix("program:").map(|name| Rung::Program(name.to_owned()));
+        let known = program.or_else(|| USUAL.into_iter().find(|rung| rung.to_string() == name));
+        known.ok_or("a rung is ssh, reset, cycle, outlet, program:NAME or tell")
+    }
+}
+
+impl fmt::Display for Rung {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Rung::Ssh => out.write_str("ssh"),
+            Rung::Reset => out.write_str("reset"),
+            Rung::Cycle => out.write_str("cycle"),
+            Rung::Outlet => out.write_str("outlet"),
+            Rung::Program(name) => write!(out, "program:{name}"),
+            Rung::Tell => out.write_str(TELL),
+        }
+    }
+}
+
+impl Rung {
+    /// The step of this rung for a machine that was seen so.
+    ///
+    /// # Errors
+    /// Why the rung is left out.
+    pub fn step(&self, registry: &Registry, device: &Device, seen: &Sight) -> Result<Step, String> {
+        let cycle = |feeds| Step::Cycle { down_s: device.entry.down_s(), feeds };
+        let program = |name: &str| match registry.task("ladder", name) {
+            Ok(program) => Ok(Step::Program { program, words: BTreeMap::new() }),
+            Err(_) => Err(format!("there is no program {name} that acts")),
+        };
+        match self {
+            Rung::Ssh => seen.login.clone().map(|()| Step::Ssh).map_err(|miss| miss.why),
+            Rung::Reset | Rung::Cycle => match seen.power.as_deref().map_err(|miss| &miss.why)? {
+                _ if *self == Rung::Cycle => Ok(cycle(Vec::new())),
+                // There a reset would leave no trace.
+                "on" if !device.target.can_be_up() && !seen.answers() => Ok(cycle(Vec::new())),
+                "on" => Ok(Step::Power(Power::Reset)),
+                power => Err(format!("the power is {power}")),
+            },
+            Rung::Outlet => own_feeds(registry, device).map(cycle),
+            Rung::Program(name) => program(name),
+            Rung::Tell => program(TELL),
+        }
+    }
+
+    /// The rung in a dry run.
+    pub fn describe(&self, device: &Device) -> String {
+        match (self, &device.target.bmc) {
+            (Rung::Reset | Rung::Cycle, Some(bmc)) => format!("{self} by {}", bmc.kind.word()),
+            (Rung::Outlet, _) => format!("outlets {}", device.entry.outlets.join(", ")),
+            _ => self.to_string(),
+        }
+    }
+}
+
+fn own_feeds(registry: &Registry, device: &Device) -> Result<Vec<Feed>, String> {
+    let feeds = device.entry.outlets.iter().map(|name| registry.feed(name));
+    let feeds: Vec<Feed> = feeds.collect::<Result<_, _>>().map_err(|error| error.message)?;
+    match feeds.iter().find(|feed| registry.is_shared(feed, &device.target.name)) {
+        Some(shared) => Err(format!("another device hangs on {}", shared.name)),
+        None if feeds.is_empty() => Err("the device has no outlets".to_owned()),
+        None => Ok(feeds),
+    }
+}

@@ -1,0 +1,40 @@
+//! Requests to devices have a time, after which they send nothing. So an end that nobody reports
+//! becomes definite by waiting, and no lock stays in doubt.
+
+use crate::run::is_to_stop;
+use tiebeam_core::State;
+use tiebeam_core::act::EXPIRY_MARGIN_US;
+
+/// Requests that one member has under way at most: half of the commands that a member runs.
+const REQUESTS_MAX: usize = 128;
+
+/// Microseconds in which a member may still send a request, by the master's State and clock. The
+/// member's own will not do: a member that was cut off applies an old intent as if it were new.
+pub fn left_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
+    let open = state.jobs.get(&job).and_then(|job| job.open_commands().find(|one| one.key == key));
+    let wanted = open.filter(|one| one.terms.restores || !is_to_stop(state, job, clock_us));
+    wanted.map_or(0, |command| command.deadline_us.saturating_sub(clock_us))
+}
+
+/// Cluster time at which a request is to be ended as expired; `None` if its end is known, or if
+/// there is no such request.
+pub fn due_us(state: &State, (job, key): (u64, &str)) -> Option<u64> {
+    let job = state.jobs.get(&job).filter(|job| !job.has_ended())?;
+    let (_, request) = job.unsettled_requests().find(|(_, one)| one.key == key)?;
+    Some(request.deadline_us.saturating_add(EXPIRY_MARGIN_US))
+}
+
+/// Whether a member can take one more request.
+pub fn has_room(state: &State, node: u32) -> bool {
+    let open = state.running.iter().flat_map(|job| state.jobs[job].open_commands());
+    open.filter(|one| one.node == node && (one.terms.expires || one.terms.counts)).count()
+        < REQUESTS_MAX
+}
+
+/// Whether a job that is to stop still waits for a request, or for a part that acts.
+pub fn is_at_work(state: &State, job: u64) -> bool {
+    let Some(job) = state.jobs.get(&job) else { return false };
+    let mut running = state.running.iter().map(|part| &state.jobs[part]);
+    job.unsettled_requests().next().is_some()
+        || running.any(|part| part.aim().is_some() && part.part_key(job).is_some())
+}

@@ -1,0 +1,152 @@
+//! Taking a machine out of the scheduler before an act, and giving it back.
+
+use super::call::LONGEST_S;
+use super::machine::{ASIDE, Answer, GAVE_UP, Machine, RESTORING, Sent};
+use super::{members, rules};
+use crate::JobError;
+use crate::devices::survey;
+use serde::{Deserialize, Serialize};
+use tiebeam_devices::act::{DRAIN_MARK, Draining, Step};
+use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::order::{Question, Survey};
+use tiebeam_proto::Outcome;
+
+/// Seconds for one `sinfo`.
+const LOOK_S: u64 = 20;
+/// Seconds for which the parts of a fleet share one `sinfo`.
+const SHARED_S: u64 = 2;
+/// Times that a change is sent which is not known to have worked. A second one does no harm.
+const TRIES: u32 = 3;
+
+/// A device as Slurm has it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Seat {
+    /// The member that has Slurm's programs.
+    member: u32,
+    /// Slurm's name of the device.
+    node: String,
+    /// Slurm's word.
+    pub state: String,
+    /// A node has a reason for as long as it takes no new jobs.
+    has_reason: bool,
+}
+
+impl Seat {
+    /// Whether jobs run there.
+    pub fn has_jobs(&self) -> bool {
+        ["alloc", "mix", "completing", "draining", "failing"].iter().any(|w| self.state.contains(w))
+    }
+}
+
+/// What Slurm says of the device.
+pub(super) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, Miss> {
+    let (entry, target) = (&machine.device.entry, &machine.device.target);
+    entry.scheduler.ok_or_else(|| Fault::Skipped.because("the device has no scheduler"))?;
+    let survey =
+        Survey { question: Question::Slurm, timeout_s: LOOK_S, max_age_s, ..Survey::default() };
+    let via = survey::via_slurm(&entry.members());
+    let (member, nodes) = survey::ask_any(machine.run, &via, survey).await?;
+    let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
+    let (node, found) = found.ok_or_else(|| Fault::Failed.because("Slurm has no such node"))?;
+    let state = found.value(&Check::Slurm).as_str().unwrap_or_default().to_owned();
+    Ok(Seat {
+        member,
+        node: node.clone(),
+        state,
+        has_reason: found.value(&Check::Reason).is_string(),
+    })
+}
+
+/// Sends a change until it is known to have worked, or to be refused.
+async fn change(machine: &Machine<'_>, key: &str, change: Draining) -> Result<Answer, JobError> {
+    let first = async { ask(machine, SHARED_S).await.map_err(|miss| JobError::Failed(miss.why)) };
+    let Seat { member, node, .. } = machine.decided("seat", first).await?;
+    let step =
+        Step::Slurm { change, node, reason: format!("{DRAIN_MARK}{}", machine.job()?.record.job) };
+    let terms = if change == Draining::Undrain { RESTORING } else { ASIDE };
+    let world = machine.run.world();
+    let mut nth = 1;
+    loop {
+        let actor = async {
+            Ok(if world.node_state(member) == "online" { member } else { world.master().0 })
+        };
+        let answer = machine.send(&format!("{key}-{nth}"), (step.clone(), terms), actor).await?;
+        if answer.sent == Sent::All || nth == TRIES {
+            return Ok(answer);
+        }
+        nth += 1;
+    }
+}
+
+/// With `drain`: lets no new job begin on the machine, and waits for the others.
+pub(super) async fn drain(machine: &Machine<'_>) -> Result<(), JobError> {
+    if !machine.run.flag("drain", false) {
+        return Ok(());
+    }
+    let begin = async {
+        // Nobody should wait days for a refusal that is certain now.
+        machine.hear(|| members::check_majority(machine, &[]).is_ok()).await;
+        members::check_majority(machine, &[]).and(Ok(machine.now_s()))
+    };
+    let began_s = machine.decided("draining", begin).await?;
+    match change(machine, "drain", Draining::Drain).await? {
+        Answer { sent: Sent::All, .. } => machine.decided("drained", wait(machine, began_s)).await,
+        Answer { said, .. } => Err(JobError::Failed(format!("it cannot be drained: {said}"))),
+    }
+}
+
+async fn wait(machine: &Machine<'_>, began_s: u64) -> Result<(), JobError> {
+    let most_s = machine.run.int("drain_s").map_or(LONGEST_S, i64::unsigned_abs);
+    // A shared answer may be from before the drain.
+    let mut max_age_s = 0;
+    loop {
+        let state = match ask(machine, std::mem::replace(&mut max_age_s, SHARED_S)).await {
+            Ok(seat) if !seat.has_reason => {
+                return Err(JobError::Declined("somebody has taken its drain back".to_owned()));
+            }
+            Ok(seat) if !seat.has_jobs() => return machine.go_on(),
+            Ok(seat) => format!("Slurm still has jobs there ({})", seat.state),
+            Err(miss) => miss.why,
+        };
+        rules::check_permit(machine)?;
+        if machine.now_s() >= began_s + most_s {
+            return Err(JobError::Timeout(format!("drain_s is over: {state}")));
+        }
+        machine.run.world().progress(0, &format!("{} drains: {state}", machine.name()));
+        machine.pause(began_s).await?;
+    }
+}
+
+/// Takes the job's own drain back if the job ends with this error before its first request.
+pub(super) async fn take_back(machine: &Machine<'_>, error: &JobError) -> Result<(), JobError> {
+    let job = machine.job()?;
+    if job.has_acted()
+        || job.command("drain-1").is_none()
+        || error.outcome() == Outcome::Indeterminate
+    {
+        return Ok(());
+    }
+    // No later run may act on a machine that takes jobs again.
+    machine.decided(GAVE_UP, async { Ok((error.outcome(), error.to_string())) }).await?;
+    let answer = change(machine, "undrain", Draining::Undrain).await?;
+    if answer.sent != Sent::All {
+        machine.run.warn(format!("{} is still drained: {}", machine.name(), answer.said));
+    }
+    Ok(())
+}
+
+/// With `resume`: gives a machine that is up again back to the scheduler.
+pub(super) async fn resume(machine: &Machine<'_>) -> Result<(), JobError> {
+    if !machine.run.flag("resume", false) {
+        return Ok(());
+    }
+    let Answer { sent, said, .. } = change(machine, "resume", Draining::Resume).await?;
+    if sent != Sent::All {
+        return Err(JobError::Failed(format!("it is up, but not resumed: {said}")));
+    }
+    if said.starts_with(tiebeam_devices::act::REASON_KEPT) {
+        machine.run.warn(format!("{} is not resumed. {said}", machine.name()));
+    }
+    Ok(())
+}

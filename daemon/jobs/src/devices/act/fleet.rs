@@ -1,0 +1,202 @@
+//! An act on many devices: a part for each, in a moving window, and the members last.
+
+use super::call::{Call, LONGEST_S};
+use crate::batch::Batches;
+use crate::world::Part;
+use crate::{JobError, Run};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tiebeam_devices::cell;
+use tiebeam_devices::entry::Device;
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::{Outcome, RpcError, natural};
+
+/// Parts at once unless `batch` says otherwise.
+const AT_ONCE: usize = 50;
+/// Parts at once at most: the scheduler looks only at the first thousand jobs that wait.
+pub(super) const AT_ONCE_MAX: usize = 200;
+/// A restart of more devices than the first number stops after as many failures as the second: a
+/// kernel that does not boot must not take the whole cluster.
+const CAUTION: (usize, usize) = (10, 5);
+/// Failures that the job's message names, and warnings that the job passes on.
+const NAMED_MAX: usize = 5;
+
+/// How a part ended. This is recorded, because the history may have dropped the part's own record
+/// by the time that a new master asks.
+#[derive(Serialize, Deserialize)]
+struct End {
+    outcome: Outcome,
+    output: Value,
+    warnings: Vec<String>,
+}
+
+impl End {
+    fn of(name: &str, record: &JobRecord) -> End {
+        let outcome = record.outcome.unwrap_or(Outcome::Indeterminate);
+        let mut output = json!({"result": outcome.name(), "job": record.job});
+        let own = record.result.result_output.as_ref().map_or(&Value::Null, |all| &all[name]);
+        for key in ["result", "by"].into_iter().filter(|key| !own[key].is_null()) {
+            output[key] = own[key].clone();
+        }
+        if let Some(why) = &record.result.result_desc {
+            output["error"] =
+                json!(cell::line(why.strip_prefix(&format!("{name}: ")).unwrap_or(why)));
+        }
+        End { outcome, output, warnings: record.result.result_warnings.clone() }
+    }
+}
+
+/// The devices that go side by side, and the members. Of those, voters that answer go late, and the
+/// master last: it hands its place over once.
+pub(super) fn in_order(
+    run: &Run,
+    call: &Call,
+    mut devices: Vec<Device>,
+) -> (Vec<Device>, Vec<Device>) {
+    let (world, state) = (run.world(), run.state());
+    let rank = |device: &Device| {
+        let node = device.entry.node.filter(|_| call.disturbs())?;
+        let votes = state.members.get(&node)?.voter;
+        Some((node == world.master().0, votes, world.node_state(node) == "online"))
+    };
+    devices.sort_by_cached_key(|device| (rank(device), natural::key(&device.target.name)));
+    devices.into_iter().partition(|device| rank(device).is_none())
+}
+
+struct Fleet<'a> {
+    run: &'a Run,
+    call: &'a Call,
+    count: usize,
+    failures_max: usize,
+    /// In the order in which the parts ended.
+    ends: Vec<(&'a str, End)>,
+}
+
+/// Runs the parts. `chosen` is asked once for all runs: groups and permits change.
+pub(super) async fn run(
+    run: &Run,
+    call: &Call,
+    chosen: impl FnOnce() -> Result<Vec<Device>, RpcError>,
+) -> Result<Value, JobError> {
+    let reason = run.world().own_job().and_then(|job| job.record.reason.clone());
+    call.check_reason(reason.as_deref())?;
+    let names =
+        |devices: Vec<Device>| Vec::from_iter(devices.into_iter().map(|one| one.target.name));
+    let order = async { Ok(<[_; 2]>::from(in_order(run, call, chosen()?)).map(names)) };
+    let [others, members] = run.decided("order", order).await?;
+    let count = others.len() + members.len();
+    let Batches { size, mut failures_max } = Batches::of(run, count);
+    if run.param("stop_after_failures").is_none() && call.restarts() && count > CAUTION.0 {
+        failures_max = CAUTION.1;
+    }
+    let mut fleet = Fleet { run, call, count, failures_max, ends: Vec::new() };
+    fleet.work(&others, run.param("batch").map_or(AT_ONCE, |_| size.min(AT_ONCE_MAX))).await?;
+    fleet.work(&members, 1).await?;
+    fleet.conclude(others.iter().chain(&members))
+}
+
+impl<'a> Fleet<'a> {
+    async fn work(&mut self, names: &'a [String], at_once: usize) -> Result<(), JobError> {
+        // What an earlier master began comes first, so that those failures count at once.
+        let (begun, new): (Vec<_>, Vec<_>) = names.iter().partition(|name| self.was_begun(name));
+        let (mut live, mut new) = (FuturesUnordered::new(), new.into_iter());
+        for name in begun {
+            let ended = self.run.world().recorded(&end_key(name)).is_some();
+            let part = part(self.run, self.call, name);
+            if ended { self.ends.push(part.await?) } else { live.push(part) }
+        }
+        loop {
+            while live.len() < at_once
+                && self.failures() < self.failures_max
+                && self.to_stop().is_none()
+                && let Some(name) = new.next()
+            {
+                live.push(part(self.run, self.call, name));
+            }
+            let (count, done, failed) = (self.count, self.ends.len(), self.failures());
+            let text = format!("{} of {count} at work; {done} done, {failed} failed", live.len());
+            self.run
+                .world()
+                .progress(u8::try_from(done * 100 / count.max(1)).unwrap_or(100), &text);
+            let Some(end) = live.next().await else { return Ok(()) };
+            self.ends.push(end?);
+        }
+    }
+
+    fn was_begun(&self, name: &str) -> bool {
+        self.run.world().recorded(&begun_key(name)).is_some()
+    }
+
+    fn to_stop(&self) -> Option<JobError> {
+        JobError::to_stop(&*self.run.world().own_job()?, self.run.world().clock_us())
+    }
+
+    fn failures(&self) -> usize {
+        let has_failed =
+            |end: &End| matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate);
+        self.ends.iter().filter(|(_, end)| has_failed(end)).count()
+    }
+
+    fn conclude(&self, names: impl Iterator<Item = &'a String>) -> Result<Value, JobError> {
+        let mut output = Value::from_iter(names.map(|name| (name, json!({"result": "not_run"}))));
+        self.ends.iter().for_each(|(name, end)| output[name] = end.output.clone());
+        let mut warnings = self.ends.iter().flat_map(|(_, end)| &end.warnings);
+        warnings.by_ref().take(NAMED_MAX).for_each(|warning| self.run.warn(warning));
+        if let more @ 1.. = warnings.count() {
+            self.run.warn(format!("the parts have {more} more warnings"));
+        }
+        let bad = Vec::from_iter(self.ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
+        let with = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();
+        let not_run = self.count - self.ends.len();
+        let outcome = match self.to_stop() {
+            _ if bad.is_empty() && not_run == 0 => return Ok(output),
+            _ if with(Outcome::Indeterminate) > 0 => Outcome::Indeterminate,
+            Some(stop) => stop.outcome(),
+            None if with(Outcome::Declined) == self.count => Outcome::Declined,
+            None => Outcome::Failed,
+        };
+        let line = |(name, end): &&(&str, End)| {
+            format!("{name}: {}", end.output["error"].as_str().unwrap_or_default())
+        };
+        let mut lines = Vec::from_iter(bad.iter().take(NAMED_MAX).map(line));
+        lines.extend((not_run > 0).then(|| format!("{not_run} were not begun")));
+        let text = format!(
+            "{} of {} devices did not succeed: {}",
+            bad.len() + not_run,
+            self.count,
+            lines.join("; ")
+        );
+        Err(JobError::Partly { outcome, text, output })
+    }
+}
+
+fn begun_key(name: &str) -> String {
+    format!("begun {name}")
+}
+
+fn end_key(name: &str) -> String {
+    format!("end {name}")
+}
+
+/// The same call for one device, as a job of its own.
+async fn part<'a>(run: &Run, call: &Call, name: &'a str) -> Result<(&'a str, End), JobError> {
+    let mut params = run.params().clone();
+    params.retain(|key, _| !["batch", "stop_after_failures"].contains(&key.as_str()));
+    params.insert("devices".to_owned(), json!([name]));
+    let part = Part { job: call.job, params, key: name.to_owned(), deadline_s: LONGEST_S };
+    let (term, world) = (run.world().master().1, run.world());
+    let end = async {
+        world.record(&begun_key(name), Value::Null).await?;
+        match world.part(part).await {
+            Ok(record) => Ok(End::of(name, &record)),
+            // The part may run all the same, and the next master finds it.
+            Err(error) if world.master().1 != term => Err(error),
+            Err(error) => {
+                let output = json!({"result": error.outcome().name(), "error": error.to_string()});
+                Ok(End { outcome: error.outcome(), output, warnings: Vec::new() })
+            }
+        }
+    };
+    Ok((name, run.decided(&end_key(name), end).await?))
+}

@@ -1,0 +1,147 @@
+//! Devices that are members of this cluster: one at a time, and never below a majority.
+
+use super::call::Verb;
+use super::machine::Machine;
+use crate::JobError;
+use serde_json::Value;
+use tiebeam_core::State;
+use tiebeam_core::lock::Lock;
+use tiebeam_devices::address::Address;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::order::Finding;
+use tiebeam_devices::select::texts;
+use tiebeam_proto::Outcome;
+
+/// Seconds for which the lock `nodes` is waited for; most holders have it for milliseconds.
+const TURN_S: u64 = 60;
+/// Seconds for which a member must stay as it should be: the master notices a loss a little late.
+const STEADY_S: u64 = 5;
+/// How long a request may still take a member down after its job has stopped watching.
+const UNSURE_US: u64 = 900_000_000;
+
+/// The member that this act may take down.
+pub(super) fn at_stake(machine: &Machine<'_>) -> Option<u32> {
+    let is_member = |node: &u32| machine.run.world().newest().members.contains_key(node);
+    machine.device.entry.node.filter(|_| machine.call.disturbs()).filter(is_member)
+}
+
+/// Declines a member whose entry does not say so: a forgotten field must not cost the majority.
+pub(super) fn check_named(machine: &Machine<'_>, seen: &Finding) -> Result<(), JobError> {
+    let (state, named) = (machine.run.world().newest(), machine.device.entry.node);
+    for node in state.members.keys().filter(|node| Some(**node) != named && machine.call.disturbs())
+    {
+        let member = state.config.value(&State::node_path(*node)).unwrap_or_default();
+        let facts = machine.run.world().node_facts(*node);
+        if let Some(sign) = sign_of(machine.device, seen, &member, &facts["machine"]) {
+            return Err(JobError::Declined(format!(
+                "by its {sign} it is a member of this cluster; run device_set with `node: {node}`"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// What a device has in common with a member's entry, or with the machine that the member reports.
+fn sign_of(
+    device: &Device,
+    seen: &Finding,
+    member: &Value,
+    machine: &Value,
+) -> Option<&'static str> {
+    let Device { entry, target } = device;
+    let mut hosts: Vec<String> = seen.addresses.iter().map(ToString::to_string).collect();
+    hosts.extend([&target.name, &target.address.host].into_iter().chain(&entry.also).cloned());
+    let is_device = |host: &str| hosts.iter().any(|own| own.eq_ignore_ascii_case(host));
+    let uuid = seen.systems.first().map_or(&target.is, |system| &system.is).uuid.as_deref();
+    let advertised = member["address"].as_str().and_then(|text| Address::parse(text).ok());
+    let mut addresses = texts(&machine["addresses"]).chain(advertised.iter().map(|a| &*a.host));
+    let signs = [
+        (uuid.is_some() && uuid == machine["uuid"].as_str(), "UUID"),
+        (addresses.any(is_device), "address"),
+        (member["name"].as_str().is_some_and(is_device), "name"),
+    ];
+    signs.into_iter().find_map(|(holds, sign)| holds.then_some(sign))
+}
+
+/// Declines unless the other voters are a majority of all. `gone` are counted as away.
+pub(super) fn check_majority(machine: &Machine<'_>, gone: &[u32]) -> Result<(), JobError> {
+    let world = machine.run.world();
+    let state = world.newest();
+    let voters: Vec<u32> = state.voters().map(|(node, _)| node).collect();
+    let Some(own) = at_stake(machine).filter(|node| voters.contains(node)) else { return Ok(()) };
+    let last =
+        state.acts.values().filter_map(|acts| acts.iter().rfind(|act| act.aim.member.is_some()));
+    let unsure = last
+        .filter(|act| act.outcome != Outcome::Ok && world.clock_us() < act.ended_us + UNSURE_US);
+    let unsure =
+        Vec::from_iter(unsure.filter_map(|act| act.aim.member).filter(|node| *node != own));
+    let stays = |node: &&u32| {
+        **node != own
+            && !gone.contains(node)
+            && !unsure.contains(node)
+            && world.node_state(**node) == "online"
+    };
+    let (left, answer) = (voters.len() - 1, voters.iter().filter(stays).count());
+    if answer > voters.len() / 2 {
+        return Ok(());
+    }
+    let verb = if answer == 1 { "answers" } else { "answer" };
+    let notes =
+        unsure.iter().map(|node| format!("; node {node} may still go down after its last act"));
+    Err(JobError::Declined(format!(
+        "it is a member, and of the {left} voters that would be left {answer} {verb}, which is no \
+         majority{}",
+        String::from_iter(notes)
+    )))
+}
+
+/// Takes the lock `nodes`, and hands the master's place over if the device has it.
+pub(super) async fn take_turn(machine: &Machine<'_>) -> Result<(), JobError> {
+    let Some(node) = at_stake(machine) else { return Ok(()) };
+    let (world, lock, began_s) = (machine.run.world(), [Lock::write("nodes")], machine.now_s());
+    while !machine.job()?.locks.contains(&lock[0]) {
+        // A job of the feature level before cannot take a lock on its way.
+        if machine.now_s() >= began_s + TURN_S || machine.job()?.aim().is_none() {
+            let why = "it is a member, and the lock `nodes` is taken; see lock_list";
+            return Err(JobError::Declined(why.to_owned()));
+        }
+        match world.newest().locks_held.conflicts(&lock) {
+            true => machine.pause(began_s).await?,
+            false => world.acquire(lock[0].clone()).await?,
+        }
+    }
+    machine.hear(|| check_majority(machine, &[]).is_ok()).await;
+    machine.go_on().and(check_majority(machine, &[]))?;
+    if world.master().0 == node {
+        world.hand_over(&[]).await?;
+        return Err(JobError::Indeterminate("the job goes on on the new master".to_owned()));
+    }
+    Ok(())
+}
+
+/// Keeps the lock until the master sees the member as the act has left it: ready again, or gone.
+pub(super) async fn settle(machine: &Machine<'_>) -> Result<(), JobError> {
+    let has_acted = machine.job()?.has_acted();
+    let Some(node) = at_stake(machine).filter(|_| has_acted) else { return Ok(()) };
+    let (world, is_off) = (machine.run.world(), matches!(machine.call.verb, Verb::Switch(_)));
+    let is_settled = || match world.node_state(node) {
+        "online" => !is_off && world.caught_up(node),
+        _ => is_off,
+    };
+    let began_s = machine.mark("settling").await?;
+    let wait = async {
+        let mut since_s = machine.now_s();
+        while !is_settled() || machine.now_s() < since_s + STEADY_S {
+            if !is_settled() {
+                since_s = machine.now_s();
+                if since_s >= began_s + STEADY_S + machine.device.entry.up_s() {
+                    let how = if is_off { "still answers; check `node`" } else { "is not ready" };
+                    return Err(JobError::Failed(format!("the act worked, but node {node} {how}")));
+                }
+            }
+            machine.pause(machine.now_s()).await?;
+        }
+        Ok(())
+    };
+    machine.decided("settled", wait).await
+}

@@ -1,0 +1,77 @@
+//! What `device_power`, `device_reboot` and `device_run` share.
+//!
+//! `call` reads and admits the parameters. A `fleet` makes a part of each device, and a `preview`
+//! only looks. One device is a `machine`: its `rules` are checked, with those for `members`, and it
+//! gets its `drain`. Then it is `switch`ed, goes through a `restart`, or gets a `task`.
+//!
+//! A new master runs the function again from its start, perhaps in a newer version. Every look that
+//! decides something is therefore recorded, and the keys of records and commands are a format.
+
+pub(super) mod call;
+mod drain;
+mod fleet;
+mod machine;
+mod members;
+mod preview;
+mod restart;
+mod rules;
+mod switch;
+mod task;
+
+pub(super) use rules::too_often;
+
+use super::{given, rights};
+use crate::{JobError, Run};
+use call::{Call, Verb};
+use machine::Machine;
+use serde_json::{Value, json};
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::Outcome;
+
+/// The function of all three jobs.
+pub(super) async fn run(run: Run) -> Result<Value, JobError> {
+    let (state, call) = (run.state(), Call::read(run.params())?);
+    let chosen = || given::devices(&rights::visible(&state, run.principal()), run.params());
+    if run.is_preview() {
+        return preview::of(&run, &call, chosen()?).await;
+    }
+    if !call::is_one(run.params()) {
+        return fleet::run(&run, &call, chosen).await;
+    }
+    let registry = Registry::of(&state.config);
+    let device = given::devices(&registry, run.params())?.pop();
+    let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
+    let machine = Machine::new(&run, &registry, &call, &device);
+    let mut told = json!({});
+    let ended = carry_out(&machine, &mut told).await;
+    let outcome = match ended.as_ref().map_err(JobError::outcome) {
+        // Callers take "declined" to mean that nothing was done.
+        Err(Outcome::Declined) if machine.job()?.has_acted() => Outcome::Failed,
+        other => other.err().unwrap_or(Outcome::Ok),
+    };
+    if told["result"].is_null() {
+        let word = ended.as_ref().err().and_then(JobError::output).and_then(Value::as_str);
+        told["result"] = json!(word.unwrap_or(outcome.name()));
+    }
+    let (name, output) = (machine.name(), json!({machine.name(): told}));
+    let Err(error) = ended else { return Ok(output) };
+    Err(JobError::Partly { outcome, text: format!("{name}: {error}"), output })
+}
+
+/// One device from its rules to its return into service. `told` gathers the job's output.
+async fn carry_out(machine: &Machine<'_>, told: &mut Value) -> Result<(), JobError> {
+    rules::admit(machine).await?;
+    let acted = async {
+        drain::drain(machine).await?;
+        match &machine.call.verb {
+            Verb::Switch(to) => switch::to(machine, *to, told).await,
+            Verb::Restart(_) => restart::climb(machine, told).await,
+            Verb::Run(program) => task::run(machine, program, told).await,
+        }
+    };
+    if let Err(error) = Box::pin(acted).await {
+        return drain::take_back(machine, &error).await.and(Err(error));
+    }
+    members::settle(machine).await?;
+    drain::resume(machine).await
+}

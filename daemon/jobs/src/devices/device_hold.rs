@@ -1,0 +1,54 @@
+//! `device_hold`: keeps the acts of all other users away from devices.
+
+use super::given::{self, DEVICES};
+use super::tally::Tally;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::level;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+use tiebeam_devices::entry::{Device, Hold};
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::RpcError;
+
+/// Bytes of a hold's reason: each device's entry has a copy.
+const WHY_BYTES_MAX: usize = 200;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_hold",
+        group: "devices",
+        summary: "Keep the acts of everybody else away from devices",
+        description: "A job that runs begins no further rung. `force` does not pass a hold. \
+                      Returns host lists: `{held, summary}`.",
+        params: &[DEVICES, Param::must("why", Type::Line, "for those who are declined")],
+        examples: &[r#"{"devices": "n0017", "why": "on loan"}"#],
+        locks: |_, _| vec![Lock::write("devices")],
+        precheck: |params| match given::text(params, "why").trim().len() {
+            1..=WHY_BYTES_MAX => Ok(()),
+            _ => Err(RpcError::invalid("why", format!("give 1 to {WHY_BYTES_MAX} bytes"))),
+        },
+        state_check: given::check_devices,
+        since_level: level::ACTS,
+        ..Declaration::MODIFY
+    },
+    run: |run| Box::pin(device_hold(run)),
+};
+
+async fn device_hold(run: Run) -> Result<Value, JobError> {
+    run.revision_at(&path(&["devices"]));
+    let why = given::text(run.params(), "why").trim().to_owned();
+    let (hold, mut tally) = (Hold { by: run.caller().to_owned(), why }, Tally::default());
+    for Device { entry, target } in
+        given::devices(&Registry::of(&run.state().config), run.params())?
+    {
+        if let Some(other) = entry.held.filter(|other| other.by != hold.by) {
+            let name = target.name;
+            return Err(JobError::Declined(format!("{name} is {other}; see device_release")));
+        }
+        run.set(&path(&["devices", &target.name, "held"]), json!(hold))?;
+        tally.note("held", &target.name);
+    }
+    Ok(tally.output())
+}

@@ -1,0 +1,41 @@
+//! `device_release`: ends holds.
+
+use super::given::{self, DEVICES};
+use super::tally::Tally;
+use crate::{Job, JobError, Run};
+use serde_json::Value;
+use tiebeam_core::declaration::Declaration;
+use tiebeam_core::level;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+use tiebeam_devices::registry::Registry;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_release",
+        group: "devices",
+        summary: "End the holds on devices",
+        description: "Also ends the holds of other users. Returns host lists: `{released, kept, \
+                      summary}`.",
+        params: &[DEVICES],
+        examples: &[r#"{"devices": "n0017"}"#],
+        locks: |_, _| vec![Lock::write("devices")],
+        state_check: given::check_devices,
+        since_level: level::ACTS,
+        ..Declaration::MODIFY
+    },
+    run: |run| Box::pin(device_release(run)),
+};
+
+async fn device_release(run: Run) -> Result<Value, JobError> {
+    run.revision_at(&path(&["devices"]));
+    let mut tally = Tally::default();
+    for device in given::devices(&Registry::of(&run.state().config), run.params())? {
+        let name = &device.target.name;
+        if device.entry.held.is_some() {
+            run.remove(&path(&["devices", name, "held"]))?;
+        }
+        tally.note(device.entry.held.map_or("kept", |_| "released"), name);
+    }
+    Ok(tally.output())
+}

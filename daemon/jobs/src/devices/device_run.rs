@@ -1,0 +1,29 @@
+//! `device_run`: runs a site's program for devices.
+
+use super::act;
+use super::act::call::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
+use super::given::DEVICES;
+use crate::Job;
+use tiebeam_core::declaration::{Declaration, Param, Type};
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_run",
+        group: "devices",
+        summary: "Run a program for devices: reimage, loan, return",
+        description: "The program is one of device_define with `acts: true`. Exit status 0 is \
+                      ok. Returns `{device: {result, by, output}}`.",
+        params: &[
+            DEVICES,
+            Param::must("program", Type::Line, "its name"),
+            BATCH,
+            STOP_AFTER_FAILURES,
+            BUSY,
+            FORCE,
+        ],
+        examples: &[r#"{"devices": "n0017", "program": "reimage"}"#],
+        scope: Some(|state, caller, params| call::scope("device_run", state, caller, params)),
+        ..call::DECLARATION
+    },
+    run: |run| Box::pin(act::run(run)),
+};

@@ -1,0 +1,95 @@
+//! `permit_issue`: lets a user or a group do some acts on some devices.
+
+use super::act::call::Verb;
+use super::given::{self, DEVICES};
+use super::permit_list::shown;
+use crate::error::within;
+use crate::{Job, JobError, Run};
+use serde_json::Value;
+use tiebeam_core::declaration::{Declaration, Param, Params, Principal, Type};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::permit::Permit;
+use tiebeam_core::proposal::Write;
+use tiebeam_core::{State, level};
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::select;
+use tiebeam_proto::RpcError;
+use tiebeam_proto::time::Time;
+
+/// Valid permits at most: each call on devices looks through them.
+const PERMITS_MAX: usize = 1000;
+/// Ten years.
+const TTL_S_MAX: i64 = 315_360_000;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "permit_issue",
+        group: "devices",
+        summary: "Let a user or a group do some acts on some devices",
+        description: "The holder logs in as ever, and sees these devices and no others. The \
+                      permit ends with its issuer's rights. Returns `{permit, to, may, devices, \
+                      by, until, uses}`.",
+        params: &[
+            Param::must("to", Type::Line, "a user, or group:g for a group of users"),
+            Param::must("may", Type::Lines, MAY),
+            DEVICES,
+            Param::may("ttl_s", Type::Int, "seconds that it lasts; until it is revoked"),
+            Param::may("uses", Type::Int, "devices that may be acted on; no limit"),
+        ],
+        examples: &[
+            r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,
+        ],
+        locks: |_, _| vec![Lock::write("permits")],
+        precheck: |params| {
+            within(params, "ttl_s", 1..=TTL_S_MAX).and(within(params, "uses", 1..=1_000_000))
+        },
+        state_check: |state, caller, params| read(state, caller, params).map(drop),
+        since_level: level::ACTS,
+        ..Declaration::MODIFY
+    },
+    run: |run| Box::pin(permit_issue(run)),
+};
+
+const MAY: &str = "device_status, device_reboot, device_power[/TO], device_run[/PROGRAM]";
+
+fn read(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit, RpcError> {
+    let number = |name: &str| params.get(name).and_then(Value::as_u64);
+    let permit = Permit {
+        to: given::text(params, "to").to_owned(),
+        may: select::items(&given::texts(params, "may")).map(str::to_owned).collect(),
+        devices: given::selectors(params),
+        by: caller.user.to_owned(),
+        expires_us: number("ttl_s").map(|seconds| seconds * 1_000_000),
+        until: None,
+        uses: number("uses"),
+    };
+    if state.config.at(&permit.holder()).is_none() {
+        return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
+    }
+    let registry = Registry::of(&state.config);
+    let is_known = |may: &String| match may.split_once('/') {
+        Some(("device_power", to)) => Verb::of_power(to).is_some(),
+        Some(("device_run", program)) => registry.task("may", program).is_ok(),
+        _ => crate::find(may).is_some_and(|job| job.declaration.scope.is_some()),
+    };
+    if permit.may.is_empty() || !permit.may.iter().all(is_known) {
+        return Err(RpcError::invalid("may", format!("give some of {MAY}")));
+    }
+    given::devices(&registry, params).and(Ok(permit))
+}
+
+async fn permit_issue(run: Run) -> Result<Value, JobError> {
+    let (state, caller) = (run.state(), run.principal());
+    if state.permits.issued.values().filter(|one| one.is_valid(caller.clock_us)).count()
+        >= PERMITS_MAX
+    {
+        return Err(JobError::Declined(format!("there are {PERMITS_MAX} permits; revoke some")));
+    }
+    let mut permit = read(&state, caller, run.params())?;
+    permit.until =
+        permit.expires_us.map(|us| Time(run.world().now().0.saturating_add_unsigned(us)));
+    let id = state.permits.last + 1;
+    let output = shown((&id, &permit));
+    run.write(Write::Permit { id, permit: Box::new(permit) });
+    Ok(output)
+}

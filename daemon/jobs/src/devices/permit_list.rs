@@ -1,0 +1,41 @@
+//! `permit_list`: the permits that are valid.
+
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Principal};
+use tiebeam_core::level;
+use tiebeam_core::permit::Permit;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "permit_list",
+        group: "devices",
+        summary: "List the permits that are valid",
+        description: "Users outside exaadm get their own. Returns `[{permit, to, may, devices, by, \
+                      until, uses}]`; `uses` are those that are left.",
+        users: &[],
+        groups: &[],
+        everyone: true,
+        since_level: level::ACTS,
+        ..Declaration::READ
+    },
+    run: |run| Box::pin(permit_list(run)),
+};
+
+/// A permit in a result.
+pub(super) fn shown(
+    (id, Permit { to, may, devices, by, until, uses, .. }): (&u64, &Permit),
+) -> Value {
+    json!({
+        "permit": id, "to": to, "may": may, "devices": devices,
+        "by": by, "until": until, "uses": uses,
+    })
+}
+
+async fn permit_list(run: Run) -> Result<Value, JobError> {
+    let (state, Principal { user, clock_us }) = (run.state(), run.principal());
+    if !state.is_issuer(user) {
+        return Ok(state.permits_of(user, clock_us).map(shown).collect());
+    }
+    Ok(state.permits.issued.iter().filter(|(_, one)| one.is_valid(clock_us)).map(shown).collect())
+}

@@ -1,0 +1,34 @@
+//! `permit_revoke`: ends a permit.
+
+use super::permit_list::shown;
+use crate::{Job, JobError, Run};
+use serde_json::Value;
+use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::level;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::proposal::Write;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "permit_revoke",
+        group: "devices",
+        summary: "End a permit",
+        description: "A device that has got its first request is finished; all others are \
+                      declined. Returns the permit, unless that has ended before.",
+        params: &[Param::must("permit", Type::Int, "its number; see permit_list")],
+        examples: &[r#"{"permit": 7}"#],
+        locks: |_, _| vec![Lock::write("permits")],
+        since_level: level::ACTS,
+        ..Declaration::MODIFY
+    },
+    run: |run| Box::pin(permit_revoke(run)),
+};
+
+async fn permit_revoke(run: Run) -> Result<Value, JobError> {
+    let permits = &run.state().permits;
+    let id =
+        run.param("permit").and_then(Value::as_u64).filter(|id| (1..=permits.last).contains(id));
+    let id = id.ok_or_else(|| JobError::failed("there is no such `permit`; see permit_list"))?;
+    run.write(Write::PermitRevoke { id });
+    Ok(permits.issued.get_key_value(&id).map(shown).unwrap_or_default())
+}

@@ -1,0 +1,64 @@
+//! Which devices a caller sees, and which permits cover a call.
+
+use std::collections::BTreeSet;
+use tiebeam_core::State;
+use tiebeam_core::act::Scope;
+use tiebeam_core::declaration::{Params, Principal};
+use tiebeam_core::permit::Permit;
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::select::Selector;
+
+/// The groups that may look at all devices.
+pub(super) const LOOKERS: &[&str] = &["root", "exaadm", "monitor"];
+
+/// The valid permits of one caller, each with its number and the devices that it names now.
+pub(super) struct Rights<'a> {
+    permits: Vec<(u64, &'a Permit, BTreeSet<String>)>,
+    sees_all: bool,
+}
+
+impl<'a> Rights<'a> {
+    /// Reads the caller's permits against a registry.
+    pub fn of(state: &'a State, caller: Principal<'_>, registry: &Registry) -> Rights<'a> {
+        let named = |permit: &Permit| {
+            let mut selector = Selector::new(&registry.devices);
+            selector.skips_unknown = true;
+            selector.choose(&permit.devices).unwrap_or_default()
+        };
+        let permits = state.permits_of(caller.user, caller.clock_us);
+        Rights {
+            permits: permits.map(|(id, permit)| (*id, permit, named(permit))).collect(),
+            sees_all: caller.user == "root" || state.is_in_any(caller.user, LOOKERS),
+        }
+    }
+
+    /// The registry without the devices of others, so that not even a hint names one of those.
+    pub fn narrow(&self, mut registry: Registry) -> Registry {
+        let is_named = |name: &String| self.permits.iter().any(|(.., names)| names.contains(name));
+        registry.devices.retain(|name, _| self.sees_all || is_named(name));
+        registry
+    }
+
+    /// The permits that allow a job with this verb on all of these devices.
+    pub fn covering(&self, (job, verb): (&str, &str), devices: &[&String]) -> Vec<u64> {
+        let covers = |permit: &Permit, named: &BTreeSet<String>| {
+            permit.may.iter().any(|may| may == job || may.split_once('/') == Some((job, verb)))
+                && devices.iter().all(|device| named.contains(*device))
+                && permit.uses.is_none_or(|uses| uses >= devices.len() as u64)
+        };
+        let covering = self.permits.iter().filter(|(_, permit, named)| covers(permit, named));
+        covering.map(|(id, ..)| *id).collect()
+    }
+}
+
+/// The registry as a caller sees it.
+pub(super) fn visible(state: &State, caller: Principal<'_>) -> Registry {
+    let registry = Registry::of(&state.config);
+    Rights::of(state, caller, &registry).narrow(registry)
+}
+
+/// Every permit allows a look; the job then shows only the [`visible`] devices.
+pub(super) fn scope_of_look(state: &State, caller: Principal<'_>, _: &Params) -> Scope {
+    let permits = state.permits_of(caller.user, caller.clock_us).map(|(id, _)| *id).collect();
+    Scope { permits, aim: None }
+}
