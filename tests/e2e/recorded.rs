@@ -93,10 +93,10 @@ fn replays(data: &Path, then: &Value, name: &str) {
     assert_eq!(ended.code, 0, "{name}: {}{}", ended.out, ended.err);
 }
 
-/// A node with a folder of the first release, at the address that it had then.
-fn released(name: &str, options: Options) -> TestNode {
+/// A node with a folder from `tests/fixtures`, at the address that it had then.
+pub fn recorded_node(name: &str, options: Options) -> TestNode {
     let mut node = TestNode::init(options);
-    let packed = format!("{}/fixtures/v1/{name}.tar.zst", env!("CARGO_MANIFEST_DIR"));
+    let packed = format!("{}/fixtures/{name}.tar.zst", env!("CARGO_MANIFEST_DIR"));
     node.data = unpack(packed.as_ref(), &node, "released");
     node.ca_file = node.data.join("keys/ca.crt");
     let settings = tiebeam_tests::node::read(&node.data.join("tiebeamd.yaml"));
@@ -110,7 +110,9 @@ fn released_data_opens_and_says_from_where_on_links_are_computed() {
     // Since the upgrade, one node does not run the program that it ran before.
     let (place, mut allowed) = (Seed::new(18).below(2), ["/bin/echo"; 2]);
     allowed[place] = "/bin/false";
-    let nodes = [0, 1].map(|at| released(name(at), options().set("exec.allow", allowed[at])));
+    let nodes = [0, 1].map(|at| {
+        recorded_node(&format!("v1/{}", name(at)), options().set("exec.allow", allowed[at]))
+    });
     let mut cluster = Scene(TestCluster { nodes: nodes.into() });
     cluster.nodes.iter_mut().for_each(TestNode::begin);
     cluster.wait_for("the level rises", |cluster| {
@@ -180,7 +182,7 @@ fn live_on(cluster: &TestCluster) {
 }
 
 /// A node's folder without what is made again from the rest.
-fn pack(data: &Path) -> Vec<u8> {
+pub fn pack(data: &Path) -> Vec<u8> {
     let mut tar = Command::new("tar");
     tar.args(["-c", "--sparse", "--sort=name", "--owner=0", "--group=0", "-f", "-"]);
     tar.args(PROJECTIONS.map(|part| format!("--exclude=./{part}")));

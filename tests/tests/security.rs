@@ -1,12 +1,13 @@
 //! Security, tested on a running node through the wire alone.
 //!
-//! `table` asks every method, job and HTTP door as every kind of caller in every form; `hostile`
-//! sends what no client should; `canaries` plants secrets and looks for them everywhere;
+//! `table` asks every method and job as every kind of caller in every form, and `doors` every path;
+//! `hostile` sends what no client should; `canaries` plants secrets and looks for them everywhere;
 //! `visibility` holds users' jobs apart; `login` is about passwords and tokens; `throughput_shape`
 //! holds that finished jobs cost nothing. `forms` and `people` are what they share.
 
 pub(crate) mod canaries;
-mod forms;
+mod doors;
+pub(crate) mod forms;
 mod hostile;
 mod login;
 mod people;

@@ -33,6 +33,33 @@ const ROUTES: [(&str, &str, &str); 11] = [
     ("/openapi.json", "/openapi.yaml", r#""openapi":"3.1"#),
 ];
 
+#[track_caller]
+fn curl(node: &TestNode, path: &str, arguments: &[&str]) -> Reply {
+    let url = format!("{}{path}", node.url);
+    let mut curl = command("curl", &["-q", "-sSig", "--noproxy", "*", "-m", "90", &url]);
+    let text = run(curl.arg("--cacert").arg(&node.ca_file).args(arguments), "").ok();
+    let (head, body) = text.split_once("\r\n\r\n").expect("a head");
+    let status = head.split(' ').nth(1).and_then(|word| word.parse().ok()).expect("a status");
+    let headers = head.lines().filter_map(|line| line.split_once(": "));
+    let headers = headers.map(|(name, value)| (name.to_lowercase(), value.to_owned()));
+    Reply { status, headers: headers.collect(), body: body.into() }
+}
+
+/// A request that must get this status. Prints its transcript.
+#[track_caller]
+pub fn expect(node: &TestNode, status: u16, path: &str, arguments: &[&str]) -> Reply {
+    let reply = curl(node, path, arguments);
+    let quote = |word: &&str| match word.contains(' ') {
+        true => format!("'{word}' "),
+        false => format!("{word} "),
+    };
+    let shown: String = arguments.iter().map(quote).collect();
+    let body = reply.text().replace('\n', " ");
+    println!("$ curl {shown}{path}\n{} {body:.200}", reply.status);
+    assert_eq!(reply.status, status, "{path}: {body}");
+    reply
+}
+
 /// Members, and two machines that are up, of which the second is drained.
 struct Site {
     cluster: TestCluster,
@@ -74,31 +101,10 @@ impl Site {
         &self.cluster.nodes[(self.master + 1) % self.cluster.nodes.len()]
     }
 
-    #[track_caller]
-    fn curl(&self, path: &str, arguments: &[&str]) -> Reply {
-        let url = format!("{}/api/v1{}", self.asked().url, path.replace(JOB, &self.job));
-        let mut curl = command("curl", &["-q", "-sSig", "--noproxy", "*", "-m", "90", &url]);
-        let text = run(curl.arg("--cacert").arg(&self.asked().ca_file).args(arguments), "").ok();
-        let (head, body) = text.split_once("\r\n\r\n").expect("a head");
-        let status = head.split(' ').nth(1).and_then(|word| word.parse().ok()).expect("a status");
-        let headers = head.lines().filter_map(|line| line.split_once(": "));
-        let headers = headers.map(|(name, value)| (name.to_lowercase(), value.to_owned()));
-        Reply { status, headers: headers.collect(), body: body.into() }
-    }
-
-    /// A request that must get this status. Prints its transcript.
+    /// As [`expect`], below `/api/v1`.
     #[track_caller]
     fn expect(&self, status: u16, path: &str, arguments: &[&str]) -> Reply {
-        let reply = self.curl(path, arguments);
-        let quote = |word: &&str| match word.contains(' ') {
-            true => format!("'{word}' "),
-            false => format!("{word} "),
-        };
-        let shown: String = arguments.iter().map(quote).collect();
-        let body = reply.text().replace('\n', " ");
-        println!("$ curl {shown}/api/v1{path}\n{} {body:.200}", reply.status);
-        assert_eq!(reply.status, status, "{path}: {body}");
-        reply
+        expect(self.asked(), status, &format!("/api/v1{}", path.replace(JOB, &self.job)), arguments)
     }
 
     /// As [`Site::expect`], for the monitor.
@@ -124,7 +130,8 @@ impl Site {
         let foreign = self.monitor_gets(403, path, &["-H", "Origin: https://other.invalid"]);
         let missing = self.monitor_gets(404, unknown, &[]);
         let put = self.monitor_gets(405, path, &["-X", "PUT"]);
-        assert_eq!(put.header("allow"), Some("GET, HEAD, OPTIONS"));
+        let more = if path == "/jobs/<id>" { "DELETE, " } else { "" };
+        assert_eq!(put.header("allow"), Some(format!("GET, HEAD, {more}OPTIONS").as_str()));
         [good, wrong, anonymous, plain, foreign, missing, put].map(|reply| reply.status)
     }
 }
@@ -211,12 +218,12 @@ fn a_get_changes_nothing() {
     site.bmcs.iter().for_each(|bmc| bmc.firmware().requests.clear());
 
     for path in ROUTES.map(|(path, ..)| path).into_iter().chain(["/status"]) {
-        assert_eq!(site.curl(path, &MONITOR).status, 200, "{path}");
+        site.monitor_gets(200, path, &[]);
     }
     let admin = ["-u", &format!("admin:{}", master.password)];
     for (status, path) in [(200, "/status"), (400, "/status/power?to=off"), (404, "/device_power")]
     {
-        assert_eq!(site.curl(path, &admin).status, status, "{path}");
+        site.expect(status, path, &admin);
     }
 
     assert_eq!(job_and_revision(master), (job + 1, revision));

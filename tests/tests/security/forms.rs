@@ -8,7 +8,7 @@ use tiebeam_tests::{Login, Reply, Wire};
 
 /// How a call is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Form {
+pub(crate) enum Form {
     /// JSON-RPC, alone.
     Single,
     /// JSON-RPC, in a batch with another call.
@@ -26,7 +26,7 @@ pub(super) enum Form {
 }
 
 /// All of them, in the order in which the table prints them.
-pub(super) const FORMS: [Form; 7] = [
+pub(crate) const FORMS: [Form; 7] = [
     Form::Single,
     Form::Batch,
     Form::Xml,
@@ -38,7 +38,7 @@ pub(super) const FORMS: [Form; 7] = [
 
 /// What came of a call.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// A result.
     Result(Value),
     /// An error or fault with this code and text.
@@ -49,7 +49,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     /// The error code, 0 for a result, the status for a refusal of HTTP.
-    pub(super) fn code(&self) -> i64 {
+    pub(crate) fn code(&self) -> i64 {
         match self {
             Outcome::Result(_) => 0,
             Outcome::Error(code, _) => *code,
@@ -59,7 +59,7 @@ impl Outcome {
 }
 
 /// One connection, and one for the WebSocket once it was asked for.
-pub(super) struct Lines<'a> {
+pub(crate) struct Lines<'a> {
     connect: Box<dyn Fn() -> io::Result<Wire> + 'a>,
     login: Login,
     plain: Option<Wire>,
@@ -67,7 +67,7 @@ pub(super) struct Lines<'a> {
 }
 
 impl<'a> Lines<'a> {
-    pub(super) fn new(login: &Login, connect: impl Fn() -> io::Result<Wire> + 'a) -> Lines<'a> {
+    pub(crate) fn new(login: &Login, connect: impl Fn() -> io::Result<Wire> + 'a) -> Lines<'a> {
         Lines { connect: Box::new(connect), login: login.clone(), plain: None, socket: None }
     }
 
@@ -85,7 +85,7 @@ impl<'a> Lines<'a> {
 
     /// Makes a call; again while too many logins wait to be verified, which is 503 and says
     /// nothing about the caller.
-    pub(super) fn ask(&mut self, form: Form, method: &str, params: &Value) -> Outcome {
+    pub(crate) fn ask(&mut self, form: Form, method: &str, params: &Value) -> Outcome {
         let until = Instant::now() + Duration::from_secs(60);
         loop {
             let outcome = self.ask_once(form, method, params);

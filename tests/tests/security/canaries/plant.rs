@@ -163,6 +163,9 @@ impl Planted {
         let reply = reply.expect("an answer");
         assert_eq!(reply.json()["result"]["result_code"], 0, "{}", reply.text());
         self.keep("headers", &reply);
+        let path = format!("/api/v1/reboot?h=a&password={}", self.secret("the query of an act"));
+        let reply = node.connect().request("POST", &path, &node.admin(), &[], b"");
+        self.keep("an act", &reply.expect("an answer"));
         let path = self.secret("a path");
         let reply = node.get(&Login::None, &format!("/{path}"));
         self.keep("path", &reply);

@@ -144,3 +144,30 @@ fn poison_beside_the_parameters() {
     }
     is_well(&mut node);
 }
+
+#[test]
+fn poison_in_the_routes_that_act() {
+    let mut node = node();
+    for (method, route) in [
+        ("POST", "jobs?task_name=reboot&tc_worker_id="),
+        ("POST", "jobs?tc_worker_id=a&task_name="),
+        ("POST", "reboot?h="),
+        ("POST", "reboot?h=a&reason="),
+        ("POST", "reboot?h=a&request_id="),
+        ("POST", "reboot?h=a&"),
+        ("POST", "advice?h=a&rule="),
+        ("DELETE", "jobs/"),
+    ] {
+        for poison in POISON.into_iter().chain(["<script>"]) {
+            let encoded = poison.bytes().map(|byte| format!("%{byte:02x}")).collect::<Vec<_>>();
+            let (path, page) =
+                (format!("/api/v1/{route}{}", encoded.concat()), [("Accept", "text/html")]);
+            let reply = node.connect().request(method, &path, &node.admin(), &page, b"");
+            let reply = reply.expect("an answer");
+            let is_harmless =
+                [400, 404].contains(&reply.status) && !reply.text().contains("<script");
+            assert!(is_harmless, "{route}{poison:?}: {} {}", reply.status, reply.text());
+        }
+    }
+    is_well(&mut node);
+}

@@ -1,0 +1,166 @@
+//! The scene of the tests of rights: machines for teaching, one that is not, and a student.
+//!
+//! No device has ssh, and every ladder is a program that only writes a line.
+
+use super::lab::redfish::Redfish;
+use super::lab::{Lab, PASSWORD, store_credential, with_bmc};
+use super::{eventually, set, trust};
+use serde_json::{Value, json};
+use tiebeam_tests::cluster::TestCluster;
+use tiebeam_tests::node::read;
+use tiebeam_tests::{Login, TestNode};
+
+/// The error of a call without the right.
+pub const FORBIDDEN: i64 = -32003;
+/// The device outside the group `teaching`, its other name, and its group.
+pub const HIDDEN: [&str; 3] = ["vault1", "strongbox", "treasury"];
+
+/// Members, the devices `t1`, `t2`, … in the group `teaching`, and `vault1`.
+pub struct School {
+    pub cluster: TestCluster,
+    pub master: usize,
+    /// A user without rights.
+    pub bob: Login,
+    /// That of `vault1`, and then those of `t1`, `t2`, ….
+    pub bmcs: Vec<Redfish>,
+    /// Behind the others, so that it goes when they have gone.
+    pub lab: Lab,
+}
+
+impl School {
+    #[track_caller]
+    pub fn open(members: usize, machines: u32, probes: &[&[&str]]) -> Option<School> {
+        let lab = Lab::open(probes)?;
+        let options = lab.options().set("exec.enabled", "true").set("exec.users", "root");
+        let options = options.set("exec.allow", "/bin/sh,/bin/cat,/usr/bin/printf");
+        // The load of other tests must not make an election.
+        let cluster = TestCluster::start(members, &options.set("raft.election_ticks", "60"));
+        let master = cluster.master();
+        let bob = cluster.nodes[master].user("bob", 1101, "exausers");
+        let bmcs = (0..=machines).map(|at| Redfish::start(&lab, at + 1)).collect();
+        let school = School { cluster, master, bob, bmcs, lab };
+        school.define_programs();
+        school.register(machines);
+        Some(school)
+    }
+
+    /// `mark` notes the device's name. `wait` does so too, and ends at [`School::open_gate`].
+    fn define_programs(&self) {
+        let mark = format!("echo \"$1\" >>{}", self.lab.write("marks", ""));
+        let gate = self.lab.write("gate", "");
+        let wait = format!("echo $$ >{gate}.pid; {mark}; while [ -e {gate} ]; do sleep 0.05; done");
+        for (name, text) in [("mark", mark), ("wait", wait)] {
+            let argv = ["/bin/sh", &self.lab.write(name, &text), "{name}"];
+            self.define("program", name, json!({"argv": argv, "acts": true}));
+        }
+    }
+
+    fn register(&self, machines: u32) {
+        let node = self.node();
+        store_credential(node, "bmc-a", PASSWORD);
+        self.define("profile", "default", json!({"ladder": ["program:mark"]}));
+        for at in 1..=machines {
+            set(node, &format!("t{at}"), with_bmc(at + 1, "redfish"));
+        }
+        set(node, "all", json!({"groups": ["teaching"]}));
+        set(node, "vault1", with_bmc(1, "redfish"));
+        set(node, "vault1", json!({"groups": ["treasury"], "also": ["strongbox"]}));
+        trust(node, "all");
+    }
+
+    /// The master.
+    pub fn node(&self) -> &TestNode {
+        &self.cluster.nodes[self.master]
+    }
+
+    #[track_caller]
+    pub fn define(&self, what: &str, name: &str, fields: Value) {
+        self.node().output("device_define", json!({"what": what, "name": name, "as": fields}));
+    }
+
+    /// Gives bob a permit for the group `teaching`, and returns its number.
+    #[track_caller]
+    pub fn permit(&self, may: &[&str], mut limits: Value) -> Value {
+        limits["to"] = json!("bob");
+        limits["may"] = json!(may);
+        limits["devices"] = json!("group:teaching");
+        self.node().output("permit_issue", limits)["permit"].take()
+    }
+
+    /// The result object of a job, or the error that refused the call.
+    #[track_caller]
+    pub fn ask(&self, login: &Login, job: &str, kwargs: Value) -> Value {
+        self.node().call(login, "job_exec", json!([job, kwargs])).unwrap_or_else(|error| error)
+    }
+
+    /// As [`School::ask`], for bob. Prints its transcript.
+    #[track_caller]
+    pub fn bob_asks(&self, job: &str, params: Value) -> Value {
+        let answer = self.ask(&self.bob, job, json!({"params": params}));
+        println!("bob: {job} {params}\n  {:.400}", answer.to_string());
+        answer
+    }
+
+    /// Starts a job, and gives its id.
+    #[track_caller]
+    pub fn begin(&self, login: &Login, job: &str, params: Value) -> String {
+        let id = self.cluster.call(login, "job_start", json!([job, {"params": params}]));
+        id.expect("a job").as_str().expect("an id").to_owned()
+    }
+
+    #[track_caller]
+    pub fn record(&self, id: &Value) -> Value {
+        self.cluster.call(&self.cluster.admin(), "job_info", json!([id])).expect("a record")
+    }
+
+    /// The devices for which `mark` or `wait` has begun, sorted.
+    pub fn marks(&self) -> Vec<String> {
+        let text = read(&self.lab.folder.join("marks"));
+        let mut marks: Vec<String> = text.lines().map(str::to_owned).collect();
+        marks.sort();
+        marks
+    }
+
+    #[track_caller]
+    pub fn wait_for_marks(&self, count: usize) {
+        eventually("the programs begin", || (self.marks().len() >= count).then_some(()));
+    }
+
+    pub fn open_gate(&self) {
+        let _ = std::fs::remove_file(self.lab.folder.join("gate"));
+    }
+
+    /// How many resets each BMC has got.
+    pub fn resets(&self) -> Vec<usize> {
+        self.bmcs.iter().map(|bmc| bmc.firmware().resets.len()).collect()
+    }
+}
+
+impl Drop for School {
+    fn drop(&mut self) {
+        self.open_gate();
+    }
+}
+
+/// The parameters of `device_run`.
+pub fn task(devices: &str, program: &str) -> Value {
+    json!({"devices": devices, "program": program})
+}
+
+#[track_caller]
+pub fn ends(result: &Value, name: &str) {
+    assert_eq!(result["result_name"], name, "{result}");
+}
+
+#[track_caller]
+pub fn is_forbidden(answer: &Value) {
+    assert_eq!(answer["code"], FORBIDDEN, "{answer}");
+}
+
+#[track_caller]
+pub fn omits(text: &impl ToString, words: &[&str]) {
+    let text = text.to_string();
+    for word in words {
+        assert!(!text.contains(word), "{word:?} is in {text}");
+    }
+}
