@@ -1,16 +1,29 @@
 //! Devices: real members look at real ssh daemons, BMC simulators and Slurm, and switch their
 //! power. Every test has a network of its own, from which no packet leaves.
 
+mod acting;
+mod advice;
+mod crashes;
 mod discovery;
+mod drain;
 mod examples;
 mod lab;
 mod load;
+mod maintenance;
+mod members;
+mod outlets;
 mod own_checks;
+mod permits;
+mod posts;
 mod power;
+mod programs;
+mod reboot;
 mod routes;
 mod scheduler;
+mod school;
 mod table;
 mod trust;
+mod upgrade;
 
 use super::draining::eventually;
 use serde_json::{Value, json};

@@ -43,7 +43,7 @@ pub struct Machine {
 }
 
 /// The machine's files: the tree that was made once, with an overlay on top.
-struct Tree {
+pub struct Tree {
     folder: PathBuf,
     mounted: bool,
 }
@@ -267,14 +267,14 @@ impl Drop for Machine {
 }
 
 /// Signals a process that is ours and was not waited for. Never panics.
-fn signal(pid: u32, signal: Signal) {
+pub fn signal(pid: u32, signal: Signal) {
     if let Ok(pid) = i32::try_from(pid) {
         let _ = kill(Pid::from_raw(pid), signal);
     }
 }
 
 /// The child of the container's process that has become systemd.
-fn leader_of(container: u32) -> Option<u32> {
+pub fn leader_of(container: u32) -> Option<u32> {
     let children = fs::read_to_string(format!("/proc/{container}/task/{container}/children"));
     let children = children.ok()?;
     let mut children = children.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok());
@@ -286,7 +286,7 @@ fn leader_of(container: u32) -> Option<u32> {
 
 impl Tree {
     /// The tree of a new machine. Where an overlay cannot be mounted it is a copy.
-    fn new(name: &str, made: &Path) -> Tree {
+    pub fn new(name: &str, made: &Path) -> Tree {
         let folder = std::env::temp_dir().join(name);
         let mut tree = Tree { folder, mounted: false };
         for part in ["root", "upper", "work"] {
@@ -307,7 +307,8 @@ impl Tree {
         tree
     }
 
-    fn root(&self) -> PathBuf {
+    /// The folder that is `/` inside.
+    pub fn root(&self) -> PathBuf {
         self.folder.join("root")
     }
 
@@ -348,7 +349,8 @@ impl Tree {
         fs::write(file, format!("{text}{lines}")).expect("they can be written");
     }
 
-    fn chroot(&self, argv: &[&str]) {
+    /// Runs a program in the tree, without a boot.
+    pub fn chroot(&self, argv: &[&str]) {
         let mut inside = Command::new("chroot");
         inside.arg(self.root()).args(argv).env_clear().env("PATH", PATH);
         run(&mut inside, "").ok();
@@ -370,7 +372,7 @@ impl Drop for Tree {
 
 /// Sees to what a machine takes of this host, and gives the tree that all machines have below
 /// theirs. Both may be fetched, so the thread must be in the host's network the first time.
-fn prepare_host() -> Result<PathBuf, String> {
+pub fn prepare_host() -> Result<PathBuf, String> {
     if !nix::unistd::Uid::effective().is_root() {
         return Err("it takes root to boot a container".to_owned());
     }

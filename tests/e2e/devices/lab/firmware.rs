@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// The path of the one system.
 pub const SYSTEM: &str = "/redfish/v1/Systems/1";
+/// The path of the task that writes firmware.
+pub const UPDATE: &str = "/redfish/v1/TaskService/Tasks/7";
 const ROOT: &str = "/redfish/v1";
 const SESSIONS: &str = "/redfish/v1/SessionService/Sessions";
 /// Not the usual path, so that only a client that reads the action's target finds it.
@@ -44,8 +46,12 @@ pub struct Firmware {
     pub wants_session: bool,
     /// So many of the next resets are acknowledged and change nothing.
     pub ignores_resets: usize,
+    /// The status of an error that answers each reset, although the reset works.
+    pub reset_error: Option<u16>,
     /// While this is set, a reset gets no answer.
     pub holds_resets: bool,
+    /// While this is set, a look at [`UPDATE`] gets no answer.
+    pub holds_update: bool,
     /// Method and path of every request.
     pub requests: Vec<(Method, String)>,
     /// Every password that came, right or wrong.
@@ -94,6 +100,15 @@ impl Firmware {
         self.tree[SYSTEM]["Actions"] = json!({"#ComputerSystem.Reset": action});
     }
 
+    /// Shows a task that writes firmware, in a state such as `Running`.
+    pub fn show_update(&mut self, state: &str) {
+        let (service, tasks) = ("/redfish/v1/TaskService", "/redfish/v1/TaskService/Tasks");
+        self.tree[ROOT]["Tasks"] = json!({"@odata.id": service});
+        self.tree[service] = json!({"Tasks": {"@odata.id": tasks}});
+        self.tree[tasks] = json!({"Members": [{"@odata.id": UPDATE}]});
+        self.tree[UPDATE] = json!({"Name": "BIOS update", "TaskState": state});
+    }
+
     /// Notes a request and answers it.
     pub fn answer(&mut self, head: &Parts, body: &Value) -> Response<String> {
         let path = head.uri.path().trim_end_matches('/');
@@ -119,6 +134,14 @@ impl Firmware {
             ("POST", RESET, _) => self.reset(body["ResetType"].as_str().unwrap_or_default()),
             ("GET", ..) if self.tree[path].is_object() => reply(200, &[], &self.tree[path]),
             _ => error(404, "no such resource"),
+        }
+    }
+
+    /// Whether the answer to a request has to wait.
+    pub fn holds(&self, head: &Parts) -> bool {
+        match head.method {
+            Method::POST => self.holds_resets,
+            _ => self.holds_update && head.uri.path() == UPDATE,
         }
     }
 
@@ -152,10 +175,13 @@ impl Firmware {
         self.resets.push(reset_type.to_owned());
         if self.ignores_resets > 0 {
             self.ignores_resets -= 1;
-        } else {
+        } else if reset_type != "ForceRestart" {
             let power = if reset_type.ends_with("On") { "On" } else { "Off" };
             self.tree[SYSTEM]["PowerState"] = json!(power);
         }
-        reply(204, &[], &Value::Null)
+        match self.reset_error {
+            Some(status) => error(status, "the system is in that state already"),
+            None => reply(204, &[], &Value::Null),
+        }
     }
 }

@@ -16,16 +16,18 @@ mc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02 persist_sdr
 mc_enable 0x20
 ";
 
-/// The simulator calls this with the file of the power, and `get power` or `set power 0`.
+/// The simulator passes the file of the power, and `get power`, `set power 0` or `set reset`.
 const CHASSIS: &str = r#"case "$2 $3" in
-"get power") echo "power:$(tail -n 1 "$1")" ;;
+"get power") echo "power:$(grep -v reset "$1" | tail -n 1)" ;;
 "set power") echo "$4" >>"$1" ;;
+"set reset") echo reset >>"$1" ;;
 *) exit 1 ;;
 esac"#;
 
 /// A BMC on port 623, which knows cipher suite 3 and not 17.
 pub struct IpmiSim {
-    power_file: PathBuf,
+    /// The first power, and a line for each request: `1`, `0` or `reset`.
+    pub(super) power_file: PathBuf,
     _process: Process,
 }
 
@@ -54,6 +56,11 @@ impl IpmiSim {
 
     /// Every request to set the power so far: true for on.
     pub fn switched(&self) -> Vec<bool> {
-        read(&self.power_file).lines().skip(1).map(|line| line == "1").collect()
+        self.requests().iter().filter(|line| *line != "reset").map(|line| line == "1").collect()
+    }
+
+    /// Every request so far: `1`, `0` or `reset`.
+    pub fn requests(&self) -> Vec<String> {
+        read(&self.power_file).lines().skip(1).map(str::to_owned).collect()
     }
 }

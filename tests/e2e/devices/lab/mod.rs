@@ -4,9 +4,12 @@
 //! an echo and has all ports closed, until a component listens there or the address is silenced.
 //! Neither side has a route to anywhere else.
 
+pub mod container;
 pub mod firmware;
 pub mod ipmi;
+pub mod pdu;
 mod process;
+pub mod puppet;
 pub mod redfish;
 pub mod slurm;
 pub mod sshd;
@@ -31,6 +34,35 @@ pub const USER: &str = "ops";
 pub const PASSWORD: &str = "canary-bmc-4711";
 /// All addresses of machines and BMCs.
 const ROOM: &str = "10.78.0.0/16";
+/// The packet filter of the devices' side. [`Reach::rules`] fills its sets.
+const FILTER: &str = "add table ip room
+add chain ip room way { type filter hook input priority 0; }
+add set ip room silent { type ipv4_addr; }
+add set ip room closed { type ipv4_addr; }
+add rule ip room way ip daddr @silent drop
+add rule ip room way ip daddr @closed tcp dport 22 reject with tcp reset";
+
+/// How much of a machine answers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// Nothing.
+    Silent,
+    /// The kernel, but not yet ssh.
+    Closed,
+    /// Whatever listens.
+    Open,
+}
+
+impl Reach {
+    /// One transaction for `nft`. It adds first, because deleting an absent element is an error.
+    fn rules(self, machine: u32) -> String {
+        let rules = [(Reach::Silent, "silent"), (Reach::Closed, "closed")].map(|(reach, set)| {
+            let element = format!("element ip room {set} {{ {} }}\n", host(machine));
+            format!("add {element}{} {element}", if reach == self { "add" } else { "delete" })
+        });
+        rules.concat()
+    }
+}
 
 /// The address of a machine.
 pub fn host(machine: u32) -> Ipv4Addr {
@@ -73,8 +105,7 @@ impl Lab {
         let gateway = lab.net.address(0).ip().to_string();
         run(&mut command("ip", &["route", "add", ROOM, "via", &gateway]), "").ok();
         lab.configure("ip", &["route", "add", "local", ROOM, "dev", "lo"]);
-        let chain = "add chain ip room way { type filter hook input priority 0; }";
-        lab.configure("nft", &[&format!("add table ip room; {chain}")]);
+        lab.configure("nft", &[FILTER]);
         Some(lab)
     }
 
@@ -93,6 +124,12 @@ impl Lab {
     pub fn silence(&self, addresses: &[Ipv4Addr]) {
         let list = addresses.iter().map(Ipv4Addr::to_string).collect::<Vec<_>>().join(",");
         self.configure("nft", &[&format!("add rule ip room way ip daddr {{ {list} }} drop")]);
+    }
+
+    /// Sets how much of a machine answers, until the next call.
+    #[track_caller]
+    pub fn reach(&self, machine: u32, reach: Reach) {
+        self.configure("nft", &[&reach.rules(machine)]);
     }
 
     /// Opens a port. The kernel accepts connections there, even if nobody reads from them.

@@ -3,9 +3,9 @@
 //! This is its HTTPS; the answers come from its [`Firmware`].
 
 use super::firmware::{Fault, Firmware};
-use super::{Lab, bmc};
+use super::{Lab, bmc, eventually};
 use bytes::Bytes;
-use http::{Method, Request, Response};
+use http::{Request, Response};
 use http_body_util::{BodyExt, Either, Full};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http1;
@@ -69,6 +69,20 @@ impl Redfish {
         Redfish { firmware, accepting }
     }
 
+    /// Waits until a path was read so many more times.
+    #[track_caller]
+    pub fn wait_for_reads(&self, path: &str, more: usize) {
+        let reads = || self.firmware().requests.iter().filter(|(_, read)| read == path).count();
+        let before = reads();
+        eventually(&format!("{path} is read"), || (reads() >= before + more).then_some(()));
+    }
+
+    /// Waits until so many resets have come.
+    #[track_caller]
+    pub fn wait_for_resets(&self, count: usize) {
+        eventually("the reset arrives", || (self.firmware().resets.len() >= count).then_some(()));
+    }
+
     /// The BMC's state. It answers nobody while this is held.
     pub fn firmware(&self) -> MutexGuard<'_, Firmware> {
         lock(&self.firmware)
@@ -105,7 +119,7 @@ async fn answer(
     let reply = lock(&firmware).answer(&head, &body).map(Bytes::from);
     let delay = lock(&firmware).delay;
     tokio::time::sleep(delay).await;
-    while head.method == Method::POST && lock(&firmware).holds_resets {
+    while lock(&firmware).holds(&head) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let floods = lock(&firmware).fault == Some(Fault::Flood) && reply.status() == 200;

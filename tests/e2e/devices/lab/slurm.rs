@@ -1,11 +1,13 @@
 //! Slurm with munge: a controller, and a `slurmd` for each machine that is alive.
 //!
-//! All of them run on the members' side, where the machines differ by their ports.
+//! All of them run on the members' side, where the machines differ by their ports. Only a
+//! container runs its own `slurmd`.
 
 use super::process::Process;
-use super::{Lab, eventually};
-use std::net::TcpStream;
+use super::{Lab, eventually, host};
+use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
+use tiebeam_tests::node::read;
 use tiebeam_tests::program::command;
 use tiebeam_tests::run;
 
@@ -17,6 +19,8 @@ pub const PROBE: &[&str] = &[
 ];
 /// Slurm's configuration, below the lab's folder.
 pub const CONFIGURATION: &str = "slurm/slurm.conf";
+/// The members' side, as both sides reach it.
+const CONTROLLER: &str = "10.77.0.200";
 const CONTROLLER_PORT: u16 = 6817;
 
 /// A scheduler with the machines `n0001`, `n0002`, …, each of them in two partitions.
@@ -26,18 +30,19 @@ pub struct Slurm {
     _others: Vec<Process>,
 }
 
-fn configuration(folder: &str, machines: u32) -> String {
+fn configuration(folder: &str, machines: u32, address: fn(u32) -> Ipv4Addr) -> String {
     let mut text = format!(
-        "ClusterName=lab\nSlurmctldHost=localhost(127.0.0.1)\nSlurmctldPort={CONTROLLER_PORT}\n\
+        "ClusterName=lab\nSlurmctldHost=localhost({CONTROLLER})\nSlurmctldPort={CONTROLLER_PORT}\n\
          SlurmUser=root\nAuthType=auth/munge\nAuthInfo=socket={folder}/munge.socket\n\
          StateSaveLocation={folder}\nSlurmdSpoolDir={folder}/spool-%n\n\
          SlurmctldPidFile={folder}/controller.pid\nSlurmdPidFile={folder}/%n.pid\n\
          ProctrackType=proctrack/linuxproc\nTaskPlugin=task/none\nMpiDefault=none\n\
-         MailProg=/bin/true\nSlurmdParameters=config_overrides\n"
+         MailProg=/bin/true\nSlurmdParameters=config_overrides\n\
+         SchedulerParameters=batch_sched_delay=0\n"
     );
     for machine in 1..=machines {
         let port = 7000 + machine;
-        text += &format!("NodeName=n{machine:04} NodeAddr=127.0.0.1 Port={port}\n");
+        text += &format!("NodeName=n{machine:04} NodeAddr={} Port={port}\n", address(machine));
     }
     text + "PartitionName=batch Nodes=ALL Default=YES\nPartitionName=long Nodes=ALL\n"
 }
@@ -62,8 +67,19 @@ impl Slurm {
     /// Starts a scheduler for so many machines; returns when those that are alive are idle.
     #[track_caller]
     pub fn start(lab: &Lab, machines: u32, alive: &[&str]) -> Slurm {
+        Slurm::start_at(lab, machines, alive, |_| Ipv4Addr::LOCALHOST)
+    }
+
+    /// Starts a scheduler for so many containers, which are booted afterwards.
+    #[track_caller]
+    pub fn for_containers(lab: &Lab, machines: u32) -> Slurm {
+        Slurm::start_at(lab, machines, &[], host)
+    }
+
+    #[track_caller]
+    fn start_at(lab: &Lab, machines: u32, alive: &[&str], address: fn(u32) -> Ipv4Addr) -> Slurm {
         let folder = lab.folder.join("slurm").display().to_string();
-        let configuration = lab.write(CONFIGURATION, &configuration(&folder, machines));
+        let configuration = lab.write(CONFIGURATION, &configuration(&folder, machines, address));
         // With version 2 of control groups, `slurmd` would ask systemd for one.
         lab.write("slurm/cgroup.conf", "CgroupPlugin=cgroup/v1\n");
         let mut others = vec![start_munge(lab, &folder)];
@@ -98,6 +114,32 @@ impl Slurm {
         let mut scontrol = program(&self.configuration, "scontrol", &["update"]);
         scontrol.arg(format!("nodename={names}")).arg(format!("state={state}"));
         run(scontrol.arg(format!("reason={reason}")), "").ok();
+    }
+
+    /// The reason of a machine, or `none`.
+    #[track_caller]
+    pub fn reason(&self, name: &str) -> String {
+        let mut sinfo = program(&self.configuration, "sinfo", &["-h", "-o", "%E", "-n", name]);
+        run(&mut sinfo, "").ok().trim().to_owned()
+    }
+
+    /// Runs a batch job on a machine, until the returned file is removed or the lab closes.
+    #[track_caller]
+    pub fn occupy(&self, lab: &Lab, name: &str) -> String {
+        let file = lab.write(&format!("slurm/job-on-{name}"), "");
+        let script =
+            format!("#!/bin/sh\necho runs >{file}\nwhile [ -e {file} ]; do sleep 0.2; done");
+        let arguments = ["--nodelist", name, "--chdir=/", "--output=/dev/null", "--no-requeue"];
+        run(&mut program(&self.configuration, "sbatch", &arguments), &script).ok();
+        eventually("the batch job runs", || read(file.as_ref()).contains("runs").then_some(()));
+        file
+    }
+
+    /// The states of all batch jobs, also of those that have ended.
+    #[track_caller]
+    pub fn jobs(&self) -> Vec<String> {
+        let mut squeue = program(&self.configuration, "squeue", &["-h", "-t", "all", "-o", "%T"]);
+        run(&mut squeue, "").ok().lines().map(str::to_owned).collect()
     }
 
     /// From now on the controller accepts and says nothing.

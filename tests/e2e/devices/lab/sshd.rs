@@ -37,6 +37,21 @@ pub fn login() -> Value {
     json!({"user": "root", "credential": KEY})
 }
 
+/// Writes the settings of a daemon with a new host key, and gives their path.
+#[track_caller]
+pub(super) fn settings_file(lab: &Lab, address: Ipv4Addr, lines: &str) -> String {
+    let name = format!("sshd-{address}");
+    let _ = std::fs::remove_file(lab.folder.join(&name));
+    let settings = format!(
+        "ListenAddress {address}\nHostKey {}\nAuthorizedKeysFile {}.pub\n\
+         PidFile none\nAuthenticationMethods publickey\nStrictModes no\nUsePAM no\n\
+         PermitUserRC no\nMaxStartups 1000\n{lines}\n",
+        key_file(lab, &name).display(),
+        key_file(lab, KEY).display(),
+    );
+    lab.write(&format!("{name}.conf"), &settings)
+}
+
 /// A daemon on port 22.
 pub struct Sshd(Process);
 
@@ -53,17 +68,17 @@ impl Sshd {
         // The daemon insists on this empty folder, which its unit would make.
         std::fs::create_dir_all("/run/sshd").expect("root may make it");
         let name = format!("sshd-{address}");
-        let _ = std::fs::remove_file(lab.folder.join(&name));
+        // Logins end up on the host of the tests. Its users and the Slurm jobs of other tests must
+        // not make a device busy, and no mistake in a test may reboot it.
+        if !lab.folder.join("stubs").exists() {
+            for program in ["ps", "systemctl", "who"] {
+                lab.script(&format!("stubs/{program}"), "");
+            }
+        }
         // With another HOME the shell reads no start-up file of whoever runs the tests.
-        let settings = format!(
-            "ListenAddress {address}\nHostKey {}\nAuthorizedKeysFile {}.pub\nSetEnv HOME={}\n\
-             PidFile none\nAuthenticationMethods publickey\nStrictModes no\nUsePAM no\n\
-             PermitUserRC no\nMaxStartups 1000\n{line}\n",
-            key_file(lab, &name).display(),
-            key_file(lab, KEY).display(),
-            lab.folder.display(),
-        );
-        let settings = lab.write(&format!("{name}.conf"), &settings);
+        let home = lab.folder.display();
+        let lines = format!("SetEnv HOME={home} PATH={home}/stubs:/usr/bin:/bin\n{line}");
+        let settings = settings_file(lab, address, &lines);
         let mut sshd = command("/usr/sbin/sshd", &["-D", "-e", "-f", &settings]);
         let process = lab.inside(|| Process::start(lab, &name, &mut sshd));
         Sshd(process.ready_when(|process| process.printed().contains("Server listening")))
