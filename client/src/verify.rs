@@ -222,17 +222,16 @@ impl Check {
         self.report.erased += u64::from(is_erased || parsed.addenda.iter().any(proof::is_erased));
         if !is_erased && !chain::holds(&link, &form) {
             self.edited.insert(link.index);
-            self.problem(
-                index,
-                path,
-                0,
-                "its record has not the hash that it names: it was edited",
-            );
+            let what = "its record has not the hash that it names: it was edited";
+            self.problem(index, path, 0, what);
             return Ok(());
         }
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         if parsed.record["job"] != *stem {
             self.problem(index, path, 0, "it holds the record of another job than its name says");
+        }
+        if proof::is_tombstone(&parsed.record) && !parsed.addenda.is_empty() {
+            self.problem(index, path, 0, "its record is erased whole, but it still has addenda");
         }
         let hash = |text| chain::from_text(text).unwrap_or(chain::GENESIS);
         let job = stem.to_owned();

@@ -13,7 +13,12 @@ const PROOF: &str = "proof.jsonl";
 /// What is done, whether it is harmless, and how it is done.
 type Change = (&'static str, bool, fn(&mut Folder, &mut Seed));
 
-pub const CHANGES: [Change; 27] = [
+pub const CHANGES: [Change; 28] = [
+    ("a record is erased whole, and its addendum stays", false, |folder, seed| {
+        folder.edit(&seed.one_of(&folder.files_with("\naddenda:")), |file| {
+            file.record = json!({"job": file.record["job"], "erased_by": "11.9999"});
+        });
+    }),
     ("a value of a record is edited", false, |folder, seed| {
         folder.edit(&folder.job(seed), |file| spoil(&mut file.record, seed));
     }),
@@ -116,6 +121,7 @@ pub const CHANGES: [Change; 27] = [
     ("a record is erased whole", true, |folder, seed| {
         folder.edit(&folder.job(seed), |file| {
             file.record = json!({"job": file.record["job"], "erased_by": "11.9999"});
+            file.addenda.clear();
         });
     }),
     ("the oldest records are given up", true, |folder, seed| {
