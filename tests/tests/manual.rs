@@ -137,7 +137,15 @@ impl World {
             }
             "checkout" => {
                 let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-                run(command("sh", &["-c", &script]).current_dir(root), "")
+                let mut shell = command("sh", &["-c", &script]);
+                // Cargo sets these for tests, and ring's build script watches them. With them, all
+                // that needs TLS would be built again here, and once more afterwards.
+                for (name, _) in std::env::vars() {
+                    if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+                        shell.env_remove(name);
+                    }
+                }
+                run(shell.current_dir(root), "")
             }
             name => {
                 let script = format!("export HOME=/root; cd /{CHECKOUT}; {script}");

@@ -140,7 +140,8 @@ pub(in super::super) fn audit_records(folder: &Path) -> Vec<Value> {
     let mut hay = Haystack::default();
     hay.add_folder(&folder.join("history"));
     let mut records = BTreeMap::new();
-    for (_, bytes) in hay.0 {
+    // The literals of a compressed block may happen to read as a record with some bytes missing.
+    for (_, bytes) in hay.0.into_iter().filter(|(name, _)| name.ends_with("unfolded")) {
         for at in 0..bytes.len() {
             if !BEGIN.iter().any(|begin| bytes[at..].starts_with(begin)) {
                 continue;
@@ -148,7 +149,6 @@ pub(in super::super) fn audit_records(folder: &Path) -> Vec<Value> {
             let mut values = serde_json::Deserializer::from_slice(&bytes[at..]).into_iter();
             let record = values.next().and_then(|value: Result<Value, _>| value.ok());
             if let Some(record) = record.filter(|record| record["audit"].is_string()) {
-                // A block may be found twice: as it is, and by what was unfolded before it.
                 records.insert(record.to_string(), record);
             }
         }
