@@ -15,6 +15,8 @@ pub const KEPT_MAX: usize = 8;
 pub const DAY_US: u64 = 86_400_000_000;
 /// Time between the end of a request's own time and its expiry: clocks of members differ in speed.
 pub const EXPIRY_MARGIN_US: u64 = 10_000_000;
+/// How long a request may still take a member down after its job has stopped watching.
+const UNSURE_US: u64 = 900_000_000;
 /// The result of a request of which nothing is known but that it sends nothing any more.
 pub const EXPIRED: &str = "expired";
 /// The key under which a job records the name of the advice that it follows.
@@ -79,6 +81,12 @@ pub struct PastAct {
 }
 
 impl PastAct {
+    /// The member that this act may still take down.
+    pub fn endangers(&self, clock_us: u64) -> Option<u32> {
+        let is_recent = clock_us.saturating_sub(self.ended_us) < UNSURE_US;
+        self.aim.member.filter(|_| is_recent && self.outcome != Outcome::Ok)
+    }
+
     /// Whether this is a restart of the last 24 hours.
     pub fn counts_today(&self, clock_us: u64) -> bool {
         self.aim.restarts && clock_us.saturating_sub(self.ended_us) < DAY_US

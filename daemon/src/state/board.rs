@@ -331,7 +331,7 @@ mod tests {
             change_index: Some(1),
             cancel: None,
             commands: Vec::new(),
-            recorded: BTreeMap::new(),
+            recorded: Default::default(),
         }
     }
 

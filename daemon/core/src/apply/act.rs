@@ -60,8 +60,10 @@ impl State {
         let Some(aim) = job.aim().filter(|_| job.has_acted()) else { return };
         let mut acts = self.acts_on(&aim.device).to_vec();
         if acts.len() >= KEPT_MAX {
-            // Other acts must not push out the restarts that `per_day` counts.
-            acts.remove(acts.iter().position(|act| !act.counts_today(self.clock_us)).unwrap_or(0));
+            // Other acts must not push out those that a rule still counts.
+            let weight =
+                |act: &PastAct| (act.endangers(self.clock_us), act.counts_today(self.clock_us));
+            acts.remove((0..acts.len()).min_by_key(|at| weight(&acts[*at])).unwrap_or(0));
         }
         acts.push(PastAct {
             job: job.record.job.clone(),

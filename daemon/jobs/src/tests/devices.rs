@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, record};
 use crate::{CommandWish, JobError};
 use serde_json::{Value, json};
-use tiebeam_core::level;
+use tiebeam_core::{Job, act, fixture, level};
 use tiebeam_devices::cell::Fault;
 use tiebeam_devices::check::Check;
 use tiebeam_devices::order::{Finding, System};
@@ -14,7 +14,7 @@ use tiebeam_proto::time::Time;
 /// Devices `d1` to `d3` with BMCs.
 fn rack() -> Cluster {
     let mut cluster = Cluster::new();
-    let fields = json!({"bmc": {"address": "{name}-bmc", "credential": "a"}, "down_s": 0});
+    let fields = json!({"bmc": {"address": "{name}-bmc", "credential": "a"}, "down_s": 1});
     for (job, params) in [
         ("credential_set", json!({"name": "a", "user": "ops", "secret": "canary"})),
         ("device_define", json!({"what": "profile", "name": "r750", "as": fields})),
@@ -113,6 +113,10 @@ fn the_power_that_is_read_decides_and_a_second_run_sends_the_same() {
         ("on on", lost(), Indeterminate, 1),
     ] {
         let cluster = rack();
+        let job = Job::submitted(&fixture::submission(&cluster.state), 1, 0);
+        let job = Job { locks: [act::lock("d1")].into(), deadline_us: u64::MAX, ..job };
+        *cluster.world.own_job.lock().unwrap() = Some(job.into());
+        *cluster.world.newest.lock().unwrap() = cluster.state.clone().into();
         *cluster.world.findings.lock().unwrap() = looks.split(' ').map(finding).collect();
         (1..=5).for_each(|nth| cluster.world.script(&format!("power-{nth}"), request.clone()));
         let (job, off) =

@@ -188,6 +188,7 @@ fn a_right_is_checked_as_a_call_is() {
     let unknown = cluster.refusal("right_check", json!({"job": "nonsense"}));
     assert_eq!(unknown.field.as_deref(), Some("job"));
     let expected = Needs {
+        scope: None,
         users: vec!["root".into()],
         self_user: Some("alice".into()),
         groups: vec!["root".into(), "exaadm".into()],

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use tiebeam_core::{Path, State, Tree};
 use tiebeam_devices::cell::Fault;
-use tiebeam_devices::order::{Finding, Survey, Surveyed};
+use tiebeam_devices::order::{Finding, Question, Survey, Surveyed};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -30,6 +30,10 @@ pub(super) struct FakeWorld {
     asked: Mutex<Vec<CommandWish>>,
     /// What surveys find of their first device, one after the other.
     pub findings: Mutex<VecDeque<Finding>>,
+    /// The job in State, for functions that ask.
+    pub own_job: Mutex<Option<Arc<tiebeam_core::Job>>>,
+    /// Cluster time; a second passes with each survey.
+    clock_s: AtomicU32,
     /// What parts end with, by key; every other one ends well.
     pub parts_end: Mutex<BTreeMap<String, Result<Outcome, JobError>>>,
     /// Parts that were asked for, in order.
@@ -96,9 +100,21 @@ impl World for FakeWorld {
     }
 
     fn survey(&self, _: u32, survey: Survey) -> BoxFuture<'static, Surveyed> {
+        self.clock_s.fetch_add(1, Relaxed);
+        if survey.question == Question::Machine {
+            return Box::pin(ready(Ok(BTreeMap::new())));
+        }
         let next = self.findings.lock().unwrap().pop_front();
         let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
         Box::pin(ready(found.ok_or_else(|| Fault::Failed.because("nothing is scripted"))))
+    }
+
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
+        self.own_job.lock().unwrap().clone()
+    }
+
+    fn clock_us(&self) -> u64 {
+        u64::from(self.clock_s.load(Relaxed)) * 1_000_000
     }
 
     fn clock_off_us(&self) -> Option<i64> {

@@ -4,20 +4,18 @@ use super::call::Verb;
 use super::machine::Machine;
 use crate::JobError;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::lock::Lock;
 use tiebeam_devices::address::Address;
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::order::Finding;
 use tiebeam_devices::select::texts;
-use tiebeam_proto::Outcome;
 
 /// Seconds for which the lock `nodes` is waited for; most holders have it for milliseconds.
 const TURN_S: u64 = 60;
 /// Seconds for which a member must stay as it should be: the master notices a loss a little late.
 const STEADY_S: u64 = 5;
-/// How long a request may still take a member down after its job has stopped watching.
-const UNSURE_US: u64 = 900_000_000;
 
 /// The member that this act may take down.
 pub(super) fn at_stake(machine: &Machine<'_>) -> Option<u32> {
@@ -69,12 +67,8 @@ pub(super) fn check_majority(machine: &Machine<'_>, gone: &[u32]) -> Result<(), 
     let state = world.newest();
     let voters: Vec<u32> = state.voters().map(|(node, _)| node).collect();
     let Some(own) = at_stake(machine).filter(|node| voters.contains(node)) else { return Ok(()) };
-    let last =
-        state.acts.values().filter_map(|acts| acts.iter().rfind(|act| act.aim.member.is_some()));
-    let unsure = last
-        .filter(|act| act.outcome != Outcome::Ok && world.clock_us() < act.ended_us + UNSURE_US);
-    let unsure =
-        Vec::from_iter(unsure.filter_map(|act| act.aim.member).filter(|node| *node != own));
+    let unsure = state.acts.values().flatten().filter_map(|act| act.endangers(world.clock_us()));
+    let unsure = BTreeSet::from_iter(unsure.filter(|node| *node != own));
     let stays = |node: &&u32| {
         **node != own
             && !gone.contains(node)
@@ -86,8 +80,7 @@ pub(super) fn check_majority(machine: &Machine<'_>, gone: &[u32]) -> Result<(), 
         return Ok(());
     }
     let verb = if answer == 1 { "answers" } else { "answer" };
-    let notes =
-        unsure.iter().map(|node| format!("; node {node} may still go down after its last act"));
+    let notes = unsure.iter().map(|node| format!("; node {node} may still go down after an act"));
     Err(JobError::Declined(format!(
         "it is a member, and of the {left} voters that would be left {answer} {verb}, which is no \
          majority{}",

@@ -2,7 +2,7 @@
 //!
 //! `call` reads and admits the parameters. A `fleet` makes a part of each device, and a `preview`
 //! only looks. One device is a `machine`: its `rules` are checked, with those for `members`, and it
-//! gets its `drain`. Then it is `switch`ed, goes through a `restart`, or gets a `task`.
+//! gets its `drain`. Then it is `switch`ed, goes through a `restart`, or gets a `program`.
 //!
 //! A new master runs the function again from its start, perhaps in a newer version. Every look that
 //! decides something is therefore recorded, and the keys of records and commands are a format.
@@ -13,10 +13,10 @@ mod fleet;
 mod machine;
 mod members;
 mod preview;
+mod program;
 mod restart;
 mod rules;
 mod switch;
-mod task;
 
 pub(super) use rules::too_often;
 
@@ -66,7 +66,7 @@ async fn carry_out(machine: &Machine<'_>, told: &mut Value) -> Result<(), JobErr
         match &machine.call.verb {
             Verb::Switch(to) => switch::to(machine, *to, told).await,
             Verb::Restart(_) => restart::climb(machine, told).await,
-            Verb::Run(program) => task::run(machine, program, told).await,
+            Verb::Run(name) => program::run(machine, name, told).await,
         }
     };
     if let Err(error) = Box::pin(acted).await {

@@ -1,7 +1,7 @@
 //! Climbing the ladder: a look, a request, and a watch for each rung, until the machine is back.
 
 use super::machine::{ASIDE, Machine, REQUEST, RESTORING, Sent};
-use super::{rules, switch};
+use super::{members, rules, switch};
 use crate::JobError;
 use serde_json::{Value, json};
 use tiebeam_devices::act::{Power, Step};
@@ -54,6 +54,9 @@ pub(super) async fn climb(machine: &Machine<'_>, told: &mut Value) -> Result<(),
 /// The look comes after every long wait: the machine may have come up meanwhile.
 async fn look_when_quiet(machine: &Machine<'_>) -> Result<Sight, JobError> {
     rules::wait_for_bmc(machine).await?;
+    if !machine.job()?.has_acted() {
+        members::take_turn(machine).await?;
+    }
     Ok(Sight::of(&machine.sure_look(&sight::CHECKS).await?))
 }
 
