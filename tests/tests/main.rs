@@ -2,6 +2,7 @@
 //!
 //! One binary links once and runs side by side; `tidy` fails if a file of tests is forgotten.
 
+mod acts;
 mod commands;
 mod crash;
 mod docs;

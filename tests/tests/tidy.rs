@@ -58,6 +58,7 @@ const IMPORTS: [(&str, &[&str]); 14] = [
             "tiebeam-core",
             "tiebeam-replica",
             "tiebeam-executor",
+            "tiebeam-devices",
             "tiebeam-jobs",
             "tiebeamd-front",
             "tiebeamd-store",

@@ -299,7 +299,7 @@ impl Simulation {
     fn intend(&mut self, at: usize, job: u64, wish: &CommandWish) {
         let plain = serde_json::to_value(wish).unwrap_or_default();
         let intent = Intent {
-terms: Default::default(),
+            terms: Default::default(),
             job,
             key: wish.key.clone(),
             node: wish.node,

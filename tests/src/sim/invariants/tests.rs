@@ -225,7 +225,7 @@ fn invariant_8_a_second_start_and_one_after_the_fence_are_found() {
         epoch,
         ended: false,
         lost: false,
-terms: Default::default(),
+        terms: Default::default(),
     };
     let ledger = || {
         let mut ledger = begun().0;
@@ -258,7 +258,7 @@ fn invariants_8_and_10_a_cancel_that_a_node_forgets_is_found() {
         epoch: 4,
         ended: false,
         lost: false,
-terms: Default::default(),
+        terms: Default::default(),
     };
     let mut ledger = begun().0;
     ledger.intents.insert((1, "run".into(), 11), 4);
@@ -439,7 +439,7 @@ fn invariant_8_a_command_that_nobody_will_end_is_found() {
     let schedule = tiebeam_core::proposal::Schedule { job: 1, time: Time(1) };
     let running = step(&submitted, Body::Schedule(schedule)).after;
     let intent = tiebeam_core::proposal::Intent {
-terms: Default::default(),
+        terms: Default::default(),
         job: 1,
         key: "run".into(),
         node: 11,

@@ -1,0 +1,127 @@
+//! The people, and their bad luck: random calls and events, and then a wait until all is over.
+
+use super::clock::SECOND;
+use super::machine::Phase::{Booting, Hung, Off, Unfed, Up};
+use super::machine::{DEVICES, VOTERS};
+use super::setup::HOLDER;
+use super::site::{Sim, Site};
+use serde_json::{Value, json};
+use tiebeam_core::admit::Kwargs;
+
+/// Events of one seed. Seeds are short, because one failed act on a voter protects the other
+/// voters for a quarter of an hour.
+const EVENTS: usize = 30;
+/// Far more than the last jobs need, and far less than their deadline.
+const END_US: u64 = 7200 * SECOND;
+
+pub fn kwargs(params: Value) -> Kwargs {
+    Kwargs { params: serde_json::from_value(params).unwrap(), ..Kwargs::default() }
+}
+
+pub async fn work(sim: Sim) {
+    // Some seeds have nothing but voters, so that acts on those meet often.
+    let devices = sim.site().pick(&[&DEVICES[..], &DEVICES[..], &DEVICES[..VOTERS.len()]]);
+    issue_permit(&mut sim.site());
+    if sim.site().one_in(4) {
+        lose_patience(&sim).await;
+    }
+    for _ in 0..EVENTS {
+        let most_s = sim.site().pick(&[1, 10, 30, 60]);
+        sim.dawdle(most_s * SECOND).await;
+        event(&mut sim.site(), devices);
+    }
+    let is_quiet = |site: &Site| site.state.jobs.is_empty() && site.are_machines_at_rest();
+    let have_ended = sim.until(END_US, is_quiet).await;
+    sim.site().require(have_ended, format_args!("a job never ends"));
+    // A program's lock stays in doubt until its member is back.
+    DEVICES.iter().for_each(|name| sim.site().turn_from(name, &[Hung, Off, Unfed], Up));
+    let are_free = sim.until(END_US, |site| site.state.locks_held.is_empty()).await;
+    sim.site().require(are_free, format_args!("a lock is left"));
+    sim.site().count("seed");
+}
+
+/// Gives up on a voter that may still shut down, does something else to it, and turns to the next
+/// voter. Chance alone hardly ever lines these up.
+async fn lose_patience(sim: &Sim) {
+    let reboot = ("device_reboot", json!({"devices": "n12"}));
+    let note = ("device_run", json!({"devices": "n12", "program": "note"}));
+    let between = sim.site().pick(&[&reboot, &note]).clone();
+    let next = ("device_power", json!({"devices": "n13", "to": "off"}));
+    for ((job, params), deadline_s) in [(reboot, Some(9)), (between, None), (next, None)] {
+        sim.site().start("admin", job, Kwargs { deadline_s, ..kwargs(params) }).unwrap();
+        sim.until(END_US, |site| site.state.jobs.is_empty()).await;
+    }
+}
+
+fn event(site: &mut Site, devices: &[&'static str]) {
+    let (device, node) = (site.pick(devices), site.pick(&VOTERS));
+    let voter = format!("n{node}");
+    match site.dice.below(60) {
+        0 => manage(site, "device_hold", json!({"devices": device, "why": "on loan"})),
+        1..=2 => manage(site, "device_release", json!({"devices": "group:rack"})),
+        3 => manage(site, "device_set", json!({"devices": voter, "unset": ["node"]})),
+        4..=5 => manage(site, "device_set", json!({"devices": voter, "node": node})),
+        6 => issue_permit(site),
+        7..=8 => site.elect(),
+        9..=11 => site.machine(device).busy_until_us = site.now_us() + 90 * SECOND,
+        12..=13 => site.turn_from(device, &[Hung, Off, Unfed], Booting),
+        // No rule could keep the majority if voters also failed by themselves at any moment.
+        14 if !DEVICES[..VOTERS.len()].contains(&device) => site.turn_from(device, &[Up], Hung),
+        15..=18 if !site.state.jobs.is_empty() => {
+            let job = site.pick(&Vec::from_iter(site.state.jobs.keys().copied()));
+            site.cancel(job, false);
+        }
+        _ => act(site, device),
+    }
+}
+
+fn manage(site: &mut Site, job: &str, params: Value) {
+    site.start("root", job, kwargs(params)).unwrap();
+}
+
+fn issue_permit(site: &mut Site) {
+    let (uses, may) = (site.pick(&[1, 2, 3]), ["device_reboot", "device_power", "device_run"]);
+    site.ledger.uses_left += uses;
+    let permit = json!({"to": HOLDER, "may": may, "devices": "group:rack", "uses": uses});
+    manage(site, "permit_issue", permit);
+}
+
+fn act(site: &mut Site, device: &str) {
+    let verbs = ["on", "on", "off", "soft_off", "reset", "cycle"];
+    let (job, mut params) = match site.dice.below(6) {
+        0 => ("device_run", json!({"program": site.pick(&["kick", "note"])})),
+        1..=2 => ("device_power", json!({"to": site.pick(&verbs)})),
+        _ => ("device_reboot", reboot(site)),
+    };
+    params["devices"] = json!(device);
+    if site.one_in(8) {
+        params["devices"] = json!(site.pick(&["group:rack", "n[11-13]", "d[1-3]", "n12,d1"]));
+        params["batch"] = json!(site.pick(&["1", "2", "100%"]));
+        params["stop_after_failures"] = json!(site.pick(&[1, 6]));
+    }
+    (params["busy"], params["force"]) = (json!(site.one_in(3)), json!(site.one_in(8)));
+    let call = Kwargs {
+        dry_run: site.one_in(15),
+        deadline_s: site.one_in(10).then(|| 1 + site.dice.below(30)),
+        reason: Some("a test".to_owned()),
+        ..kwargs(params)
+    };
+    let user = if site.one_in(5) { HOLDER } else { "admin" };
+    if let Err(error) = site.start(user, job, call) {
+        site.require(user == HOLDER, format_args!("{job} is refused: {error}"));
+        site.count("call without a permit");
+    }
+}
+
+fn reboot(site: &mut Site) -> Value {
+    let mut params = json!({});
+    if site.one_in(3) {
+        params =
+            json!({"drain": true, "drain_s": site.pick(&[10, 200]), "resume": !site.one_in(4)});
+    }
+    if site.one_in(3) {
+        let ladders = ["ssh", "outlet,tell", "cycle,outlet", "program:kick,ssh,tell"];
+        params["ladder"] = json!([site.pick(&ladders)]);
+    }
+    params
+}

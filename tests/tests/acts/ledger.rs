@@ -1,0 +1,166 @@
+//! The invariants, each checked at the event that could break it, and counts of what happened.
+
+use super::machine::VOTERS;
+use super::setup::HOLDER;
+use super::site::Site;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tiebeam_core::Job;
+use tiebeam_core::act::Aim;
+use tiebeam_core::job::parse_job_id;
+use tiebeam_core::proposal::Plan;
+use tiebeam_devices::act::DRAIN_MARK;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::record::{JobRecord, Mode};
+
+/// Words by which the rules are told apart in the text of a declined job.
+const RULES: [&str; 7] = [
+    "acts on it already",
+    "held by",
+    "in use",
+    "no majority",
+    "run device_set",
+    "per_day",
+    "`nodes`",
+];
+
+pub type Counts = BTreeMap<String, u64>;
+
+#[derive(Default)]
+pub struct Ledger {
+    /// The first invariant that did not hold.
+    pub broken: Option<String>,
+    pub history: BTreeMap<u64, Arc<JobRecord>>,
+    counts: Counts,
+    story: Vec<(u64, String)>,
+    /// By call and key. A part that was started twice is the same call.
+    arrived: BTreeSet<(String, String)>,
+    /// For each job, the `boots` of its machine when the job was called.
+    pub boots: BTreeMap<String, u64>,
+    /// The jobs of which a request has reached the machine.
+    acted: BTreeSet<u64>,
+    /// Uses that were issued and for which no request has arrived.
+    pub uses_left: u64,
+}
+
+impl Ledger {
+    pub fn close(self) -> Result<Counts, String> {
+        let Some(broken) = self.broken else { return Ok(self.counts) };
+        let line = |(at_us, what): &(u64, String)| format!("{:8.2} {what}\n", *at_us as f64 / 1e6);
+        Err(self.story.iter().map(line).chain([broken]).collect())
+    }
+}
+
+impl Site {
+    pub fn count(&mut self, what: &str) {
+        *self.ledger.counts.entry(what.to_owned()).or_default() += 1;
+    }
+
+    /// Adds a line to what a failed seed prints.
+    pub fn tell(&mut self, what: String) {
+        self.ledger.story.push((self.clock.now_us(), what));
+    }
+
+    pub fn require(&mut self, holds: bool, otherwise: std::fmt::Arguments<'_>) {
+        if !holds {
+            self.ledger.broken.get_or_insert(format!("BROKEN: {otherwise}"));
+        }
+    }
+
+    /// After a voter went down.
+    pub fn check_majority(&mut self) {
+        self.count("voter went down");
+        let down = VOTERS.iter().filter(|node| self.life_of(**node).is_none()).count();
+        self.require(down < 2, format_args!("two voters are down"));
+    }
+
+    /// Before a request takes effect.
+    pub fn check_arrival(&mut self, sequence: u64, key: &str) {
+        let job = self.state.jobs[&sequence].clone();
+        let (record, device) = (&job.record, job.aim().unwrap().device.as_str());
+        self.tell(format!("job {sequence}: {key} arrives for {device}"));
+        self.count("request");
+        let call = record.request.request_id.clone().unwrap_or_else(|| record.job.to_string());
+        let is_new = self.ledger.arrived.insert((call, key.to_owned()));
+        self.require(is_new, format_args!("{key} of job {sequence} arrives twice"));
+        if job.command(key).unwrap().terms.counts && self.ledger.acted.insert(sequence) {
+            self.count("act with a request");
+            if *record.user == *HOLDER {
+                self.spend_use(sequence);
+            }
+        }
+    }
+
+    fn spend_use(&mut self, job: u64) {
+        let left = self.ledger.uses_left;
+        self.require(left > 0, format_args!("job {job} has a use that nobody issued"));
+        self.ledger.uses_left = left.saturating_sub(1);
+        self.count(if left == 1 { "permit used up" } else { "permit used" });
+    }
+
+    /// Looks at the function's own words, because a cancel replaces them in the record.
+    pub fn check_plan(&mut self, job: u64, plan: &Plan) {
+        let why = plan.error.as_deref().unwrap_or_default();
+        let differs = why.contains("code changed") || why.contains("what is recorded as");
+        self.require(!differs, format_args!("job {job} ran differently: {why}"));
+    }
+
+    /// `job` is as State had it just before its end.
+    pub fn check_end(&mut self, job: &Job, record: &JobRecord) {
+        let id = &record.job;
+        if record.mode == Mode::DryRun {
+            self.count("dry run");
+            let has_parts = job.recorded.keys().any(|key| key.starts_with("part "));
+            let is_dry = job.commands.is_empty() && job.locks.is_empty() && !has_parts;
+            return self.require(is_dry, format_args!("the dry run {id} did something"));
+        }
+        let Some(aim) = job.aim() else { return };
+        let output = record.result.result_output.as_ref();
+        let told = output.map_or(&Value::Null, |all| &all[&aim.device]);
+        let machine = &self.machines[aim.device.as_str()];
+        let warns = record.result.result_warnings.iter().any(|one| one.contains("still drained"));
+        let drains = machine.drain == Some(format!("{DRAIN_MARK}{id}")) && !warns;
+        let hides_cut = machine.cut_by == Some(job.sequence) && told["result"] != "left off";
+        self.require(job.has_acted() || !drains, format_args!("job {id} leaves its drain"));
+        self.require(!hides_cut, format_args!("job {id} leaves the power off and says {told}"));
+        match record.outcome {
+            Some(Outcome::Ok) => self.check_ok(job, aim, told),
+            Some(Outcome::Declined) => {
+                self.require(!job.has_acted(), format_args!("job {id} acted and is declined"));
+            }
+            _ if told["result"] == "left off" => self.count("left off"),
+            _ => {}
+        }
+    }
+
+    fn check_ok(&mut self, job: &Job, aim: &Aim, told: &Value) {
+        self.count(&format!("ok {}", job.record.name));
+        if aim.member.is_some() && job.has_acted() {
+            self.count("ok on a voter");
+        }
+        if aim.restarts {
+            let machine = &self.machines[aim.device.as_str()];
+            // No look can tell whether it was the request that brought a machine up.
+            let has_restarted = machine.boots > self.ledger.boots[&*job.record.job];
+            self.require(
+                has_restarted,
+                format_args!("job {} is ok without a restart", job.sequence),
+            );
+            self.count(&format!("ok by {}", told["by"].as_str().unwrap()));
+        }
+    }
+
+    pub fn archive(&mut self, record: Arc<JobRecord>) {
+        let (outcome, why) = (record.outcome.unwrap(), record.result.result_desc.as_deref());
+        let why = why.unwrap_or_default();
+        self.tell(format!("job {} ends {} {why}", record.job, outcome.name()));
+        if record.kind == tiebeam_proto::Kind::Act && record.mode != Mode::DryRun {
+            self.count(&format!("ended {}", outcome.name()));
+            let rule =
+                RULES.iter().find(|rule| outcome == Outcome::Declined && why.contains(*rule));
+            rule.into_iter().for_each(|rule| self.count(&format!("declined: {rule}")));
+        }
+        self.ledger.history.insert(parse_job_id(&record.job).unwrap().1, record);
+    }
+}

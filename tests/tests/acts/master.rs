@@ -1,0 +1,142 @@
+//! The master's drivers: admission, scheduling, and a job's function from its start to its end.
+//! Every job takes the long path, and nothing is sealed.
+
+use super::clock::SECOND;
+use super::machine::VOTERS;
+use super::site::{Sim, Site};
+use super::world::JobWorld;
+use serde_json::{Value, json};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
+use tiebeam_core::admit::Kwargs;
+use tiebeam_core::declaration::{Declaration, Params, Principal};
+use tiebeam_core::proposal::{Body, Committed, Plan, Schedule};
+use tiebeam_executor::faults::Sound;
+use tiebeam_executor::run::{Moment, Next, Run, STOP_GRACE_US, Told};
+use tiebeam_executor::submit::{self, Answered, Caller, Declined, Shown};
+use tiebeam_jobs::JobError;
+use tiebeam_proto::record::{Mode, RequestFacts};
+use tiebeam_proto::time::Time;
+
+impl Site {
+    /// Admits and submits a call; returns the job's id. Only parts have request ids here.
+    pub fn start(&mut self, user: &str, job: &str, kwargs: Kwargs) -> Result<String, JobError> {
+        let (state, declaration) = (&*self.state, &tiebeam_jobs::find(job).unwrap().declaration);
+        let principal = Principal { user, clock_us: self.now_us() };
+        let protocol = if kwargs.request_id.is_some() { "internal" } else { "jsonrpc" }.to_owned();
+        let request = Arc::new(RequestFacts { protocol, ..RequestFacts::default() });
+        let caller = Caller { user: user.into(), request, nonce: "00".into(), submitted: Time(0) };
+        let needs = |declaration: &Declaration, params: &Params| {
+            tiebeam_jobs::needs_of(state, principal, declaration, params)
+        };
+        let others = (needs, Value::to_string, Sound);
+        let call = match submit::admit(state, declaration, caller, kwargs, others) {
+            Ok(call) => call,
+            Err(Declined::Denied(why)) => return Err(JobError::Declined(why)),
+            Err(Declined::Malformed(error)) => panic!("{job}: {error:?}"),
+        };
+        if let Some(id) = call.made_before(state) {
+            return Ok(id);
+        }
+        (declaration.state_check)(state, principal, &call.params)?;
+        let (inputs, master) = (json!(call.params).to_string(), (self.master, state.term));
+        let submission = call.submission(state, master, Shown::default(), Some(inputs.clone()));
+        let answer = submit::answered(self.apply(Body::Submit(Box::new(submission))));
+        let Answered::Started(started) = answer else { panic!("{job}: {answer:?}") };
+        self.tell(format!("job {}: {user} calls {job} {inputs}", started.id));
+        let aim = call.needs.scope.as_ref().and_then(|scope| scope.aim.as_ref());
+        if let Some(aim) = aim.filter(|_| !call.kwargs.dry_run) {
+            self.ledger.boots.insert(started.id.clone(), self.machines[aim.device.as_str()].boots);
+            self.count("act");
+        }
+        Ok(started.id)
+    }
+}
+
+/// Does what State says is due.
+pub fn conduct(sim: &Sim) {
+    let mut site = sim.site();
+    for job in site.state.overdue(site.now_us()) {
+        site.cancel(job, true);
+    }
+    let (due, time) = (site.state.due(), Time(0));
+    for job in due.schedule {
+        site.apply(Body::Schedule(Schedule { job, time }));
+    }
+    for (job, _) in due.commit {
+        let (jobs, applied) = (vec![job], VOTERS.into());
+        site.apply(Body::Committed(Committed { jobs, time, applied, pending: Vec::new() }));
+    }
+    for job in due.run {
+        if site.conducted.insert(job) {
+            let world = JobWorld { sim: sim.clone(), job, given_up: Arc::default() };
+            sim.clock.spawn(while_in_office(world, site.state.term));
+        }
+    }
+}
+
+/// The function of a former master is dropped wherever it stands.
+async fn while_in_office(world: JobWorld, term: u64) {
+    let mut work = pin!(run_to_end(&world));
+    let leads = || world.sim.site().state.term == term;
+    poll_fn(|context| if leads() { work.as_mut().poll(context) } else { Poll::Ready(()) }).await;
+}
+
+fn begin(site: &mut Site, job: u64) -> Option<Run> {
+    let job = site.state.jobs.get(&job)?.clone();
+    if job.has_acted() {
+        site.count("run again after a request");
+    }
+    let began = (site.office(), Moment { now_us: site.now_us(), clock_us: site.now_us() });
+    Some(Run::begin(&site.state, &job, began, Time(0), (STOP_GRACE_US, Sound)))
+}
+
+async fn run_to_end(world: &JobWorld) {
+    let Some(mut run) = begin(&mut world.sim.site(), world.job) else { return };
+    loop {
+        let plan = match run.conflict() {
+            Some(ended) => ended,
+            None => plan(world, &mut run).await,
+        };
+        world.reach_log().await;
+        let mut site = world.sim.site();
+        let finish = run.finish(site.office(), plan, Time(0)).expect("it leads");
+        let answer = site.apply(Body::Finish(Box::new(finish)));
+        if run.told(Told::Answered(&answer), site.office(), &site.state) != Next::Plan {
+            return;
+        }
+    }
+}
+
+async fn plan(world: &JobWorld, run: &mut Run) -> Plan {
+    let (job, view) = (run.job().clone(), run.view().clone());
+    let params = serde_json::from_str(job.inputs.as_ref().unwrap()).unwrap();
+    let user = job.record.user.to_string();
+    let handle = tiebeam_jobs::Run::new(user, params, view, Arc::new(world.clone()));
+    let mut function = (tiebeam_jobs::find(&job.record.name).unwrap().run)(handle.clone());
+    loop {
+        let result = tokio::select! {
+            biased;
+            result = &mut function => Some(result),
+            () = world.sim.clock.sleep(SECOND) => None,
+        };
+        let (state, now_us) = (world.sim.site().state.clone(), world.sim.clock.now_us());
+        let is_stopping = run.is_stopping(&state, now_us);
+        if let Some(result) = result {
+            let plan = handle.into_plan(result, job.record.mode == Mode::DryRun);
+            world.sim.site().check_plan(world.job, &plan);
+            return run.ended(&state, now_us, plan);
+        }
+        if is_stopping
+            && now_us >= run.patience_us()
+            && !run.extend_grace(&state, now_us)
+            && world.given_up.swap(true, Relaxed)
+        {
+            world.sim.site().count("function abandoned");
+            return run.abandoned(&state);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! A member's side of a request: it begins late, is ignored, dies half way, or is never reported.
+
+use super::clock::SECOND;
+use super::machine::Phase::{self, Booting, Hung, Off, Unfed, Up};
+use super::site::{Plant, Sim, Site};
+use tiebeam_core::job::Command;
+use tiebeam_core::proposal::{Body, CommandEnded};
+use tiebeam_devices::act::{Act, Draining, INCOMPLETE, NOT_SENT, Power, Step};
+use tiebeam_executor::expiry;
+use tiebeam_jobs::CommandWish;
+use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::time::Time;
+
+/// The program that restarts its machine. All others do nothing.
+pub const KICK: &str = "/opt/site/kick";
+const POWERED: &[Phase] = &[Up, Booting, Hung];
+
+/// Begins the open commands of the members that run.
+pub fn tend(sim: &Sim) {
+    let mut site = sim.site();
+    for job in site.state.clone().jobs.values() {
+        for command in job.open_commands() {
+            if let Some(life) = site.life_of(command.node)
+                && site.journal.insert((job.sequence, command.key.clone()))
+            {
+                let wish: CommandWish = serde_json::from_str(&command.spec).unwrap();
+                let (job, command, act) = (job.sequence, command.clone(), wish.act.unwrap());
+                sim.clock.spawn(Request { sim: sim.clone(), job, command, act, life }.run());
+            }
+        }
+    }
+}
+
+struct Request {
+    sim: Sim,
+    job: u64,
+    command: Command,
+    act: Box<Act>,
+    /// The boot of the member in which the request began.
+    life: u64,
+}
+
+impl Request {
+    async fn run(self) {
+        let Request { sim, job, command: Command { key, node, terms, .. }, .. } = &self;
+        self.lag().await;
+        let status = self.carry_out().await;
+        if terms.expires && sim.site().one_in(25) {
+            return;
+        }
+        self.lag().await;
+        sim.until(u64::MAX, |site| site.life_of(*node).is_some()).await;
+        let result = match status {
+            Some(0) => "ok",
+            None if terms.expires => "indeterminate",
+            _ => "failed",
+        };
+        let record = CommandRecord {
+            name: key.clone(),
+            node: *node,
+            result: result.to_owned(),
+            started: Some(Time(0)),
+            status: status.map(i32::from),
+            ..CommandRecord::default()
+        };
+        sim.site().tell(format!("job {job}: {key} is reported with {status:?}"));
+        let ended = CommandEnded { job: *job, key: key.clone(), record };
+        sim.site().apply(Body::CommandEnded(Box::new(ended)));
+    }
+
+    async fn lag(&self) {
+        let most_s = if self.sim.site().one_in(30) { 100 } else { 1 };
+        self.sim.dawdle(most_s * SECOND).await;
+    }
+
+    fn has_died(&self, site: &Site) -> bool {
+        site.life_of(self.command.node) != Some(self.life)
+    }
+
+    fn may_begin(&self, site: &Site) -> bool {
+        let left_us = expiry::left_us(&site.state, (self.job, &self.command.key), site.now_us());
+        let has_bmc = site.machines[self.act.target.name.as_str()].phase != Unfed;
+        let is_reached = match &self.act.to {
+            Step::Power(_) => has_bmc,
+            Step::Cycle { feeds, .. } => has_bmc || !feeds.is_empty(),
+            _ => true,
+        };
+        is_reached && !self.has_died(site) && left_us > 10 * SECOND
+    }
+
+    /// The exit status; `None` if the probe died.
+    async fn carry_out(&self) -> Option<u8> {
+        if !self.may_begin(&self.sim.site()) {
+            return Some(NOT_SENT);
+        }
+        self.sim.site().check_arrival(self.job, &self.command.key);
+        let is_ignored = self.command.terms.counts && self.sim.site().one_in(4);
+        match &self.act.to {
+            Step::Cycle { .. } | Step::Program { .. } if is_ignored => return Some(INCOMPLETE),
+            Step::Cycle { feeds, .. } => return self.cycle(!feeds.is_empty()).await,
+            _ if is_ignored => {}
+            step => take_effect(&mut self.sim.site(), &self.act.target.name, step),
+        }
+        Some(0)
+    }
+
+    async fn cycle(&self, by_outlets: bool) -> Option<u8> {
+        let name = &self.act.target.name;
+        self.sim.site().turn(name, if by_outlets { Unfed } else { Off });
+        self.sim.site().machine(name).cut_by = Some(self.job);
+        self.sim.clock.sleep(5 * SECOND).await;
+        let mut site = self.sim.site();
+        if self.has_died(&site) || site.one_in(8) {
+            site.count("cycle died");
+            return None;
+        }
+        let on = if by_outlets { Step::Feed(Vec::new()) } else { Step::Power(Power::On) };
+        take_effect(&mut site, name, &on);
+        Some(0)
+    }
+}
+
+fn take_effect(site: &mut Site, name: &str, step: &Step) {
+    match step {
+        Step::Ssh => site.shut_down(name, Booting),
+        Step::Power(Power::SoftOff) => site.shut_down(name, Off),
+        Step::Power(Power::On) => site.turn_from(name, &[Off], Booting),
+        Step::Power(Power::Off) => site.turn_from(name, POWERED, Off),
+        Step::Power(Power::Reset) => site.turn_from(name, POWERED, Booting),
+        Step::Program { program, .. } if program.argv[0] == KICK => {
+            site.turn_from(name, POWERED, Booting);
+        }
+        Step::Feed(_) => {
+            let fed = site.pick(&[Booting, Off]);
+            site.turn_from(name, &[Unfed], fed);
+        }
+        Step::Slurm { change, reason, .. } => change_drain(site, name, *change, reason),
+        Step::Program { .. } | Step::Cycle { .. } => {}
+    }
+}
+
+fn change_drain(site: &mut Site, name: &str, change: Draining, reason: &str) {
+    let is_sound = site.plant != Some(Plant::NoUndrain);
+    let drain = &mut site.machine(name).drain;
+    match change {
+        Draining::Drain if drain.is_none() => *drain = Some(reason.to_owned()),
+        Draining::Resume => *drain = None,
+        Draining::Undrain if is_sound && drain.as_deref() == Some(reason) => {
+            *drain = None;
+            site.count("drain taken back");
+        }
+        Draining::Drain | Draining::Undrain => {}
+    }
+}

@@ -1,0 +1,181 @@
+//! What all tasks of one seed share: State, the master's office, the machines and the dice.
+
+use super::clock::{Clock, SECOND, TICK};
+use super::ledger::Ledger;
+use super::machine::{DEVICES, Machine, VOTERS};
+use super::{master, member};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use tiebeam_core::effect::Effect;
+use tiebeam_core::proposal::{Body, Cancel, Header, Proposal};
+use tiebeam_core::{Answer, State};
+use tiebeam_executor::Office;
+use tiebeam_executor::run::is_to_stop;
+use tiebeam_proto::time::Time;
+use tiebeam_tests::crash::Dice;
+
+/// A fault in the simulated world that an invariant has to find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Plant {
+    /// The master takes every member for online.
+    AllOnline,
+    /// Each look shows another boot id.
+    NewBootIds,
+    /// Members forget what they have begun when the master changes.
+    NoJournal,
+    /// Slurm agrees to take a drain back, and keeps it.
+    NoUndrain,
+}
+
+pub struct Site {
+    pub clock: Arc<Clock>,
+    pub dice: Dice,
+    pub plant: Option<Plant>,
+    pub state: Arc<State>,
+    pub master: u32,
+    /// Until then a new master has heard no other member.
+    pub deaf_until_us: u64,
+    /// The jobs whose functions run on this master.
+    pub conducted: BTreeSet<u64>,
+    /// The commands that members have begun.
+    pub journal: BTreeSet<(u64, String)>,
+    pub machines: BTreeMap<&'static str, Machine>,
+    pub ledger: Ledger,
+    is_over: bool,
+}
+
+impl Site {
+    pub fn now_us(&self) -> u64 {
+        self.clock.now_us()
+    }
+
+    pub fn one_in(&mut self, cases: u64) -> bool {
+        self.dice.below(cases) == 0
+    }
+
+    pub fn pick<T: Copy>(&mut self, among: &[T]) -> T {
+        among[self.dice.below(among.len() as u64) as usize]
+    }
+
+    pub fn office(&self) -> Office {
+        Office { leads: true, term: self.state.term }
+    }
+
+    pub fn is_to_stop(&self, job: u64) -> bool {
+        is_to_stop(&self.state, job, self.now_us())
+    }
+
+    pub fn apply(&mut self, body: Body) -> Answer {
+        let ending = match &body {
+            Body::Finish(finish) => self.state.jobs.get(&finish.job).cloned(),
+            _ => None,
+        };
+        let elapsed_us = self.now_us() - self.state.clock_us;
+        let header = Header { wall: Time(0), elapsed_us, proposer: self.master };
+        let state = Arc::make_mut(&mut self.state);
+        let (answer, effects) =
+            state.apply(state.applied + 1, state.term, Some(&Proposal { header, body }));
+        if let (Some(job), Answer::Job { record: Some(record), .. }) = (ending, &answer) {
+            self.check_end(&job, record);
+        }
+        for effect in effects {
+            if let Effect::Archive(_, Some(record)) = effect {
+                self.archive(record);
+            }
+        }
+        answer
+    }
+
+    pub fn cancel(&mut self, job: u64, late: bool) {
+        self.tell(format!("job {job} is cancelled"));
+        self.apply(Body::Cancel(Cancel { job, user: "admin".into(), time: Time(0), late }));
+    }
+
+    /// Makes another voter the master, also one that is about to go down.
+    pub fn elect(&mut self) {
+        let fit = |node: &u32| *node != self.master && self.life_of(*node).is_some();
+        let others = Vec::from_iter(VOTERS.into_iter().filter(fit));
+        if !others.is_empty() {
+            self.master = self.pick(&others);
+        }
+        self.tell(format!("node {} is the master", self.master));
+        self.deaf_until_us = self.now_us() + self.dice.below(SECOND);
+        self.conducted.clear();
+        if self.plant == Some(Plant::NoJournal) {
+            self.journal.clear();
+        }
+        let state = Arc::make_mut(&mut self.state);
+        state.apply(state.applied + 1, state.term + 1, None);
+    }
+}
+
+/// A task's handle of the site.
+#[derive(Clone)]
+pub struct Sim {
+    pub clock: Arc<Clock>,
+    site: Arc<Mutex<Site>>,
+}
+
+impl Sim {
+    pub fn new(state: Arc<State>, seed: u64, plant: Option<Plant>) -> Sim {
+        let clock = Clock::at(state.clock_us);
+        let site = Site {
+            clock: clock.clone(),
+            dice: Dice::new(seed),
+            plant,
+            state,
+            master: VOTERS[0],
+            deaf_until_us: 0,
+            conducted: BTreeSet::new(),
+            journal: BTreeSet::new(),
+            machines: DEVICES.map(|name| (name, Machine::default())).into(),
+            ledger: Ledger::default(),
+            is_over: false,
+        };
+        Sim { clock, site: Arc::new(Mutex::new(site)) }
+    }
+
+    pub fn site(&self) -> MutexGuard<'_, Site> {
+        self.site.try_lock().expect("the one thread has the site once at most")
+    }
+
+    /// Runs the cluster until `script` ends or an invariant is broken.
+    pub fn run(&self, script: impl Future<Output = ()> + Send + 'static) {
+        let (sim, ended) = (self.clone(), self.clone());
+        self.clock.spawn(async move {
+            script.await;
+            ended.site().is_over = true;
+        });
+        self.clock.spawn(async move {
+            loop {
+                sim.site().move_machines();
+                master::conduct(&sim);
+                member::tend(&sim);
+                sim.clock.sleep(TICK).await;
+            }
+        });
+        let goes_on = |site: &Site| !site.is_over && site.ledger.broken.is_none();
+        while goes_on(&self.site()) {
+            self.clock.step();
+        }
+        self.clock.stop();
+    }
+
+    /// Waits for a random time below this one.
+    pub async fn dawdle(&self, most_us: u64) {
+        let us = self.site().dice.below(most_us);
+        self.clock.sleep(us).await;
+    }
+
+    /// Waits until something is so; false if the time is over first.
+    pub async fn until(&self, most_us: u64, is_so: impl Fn(&Site) -> bool) -> bool {
+        let end_us = self.clock.now_us().saturating_add(most_us);
+        while !is_so(&self.site()) {
+            match end_us - self.clock.now_us() {
+                0 => return false,
+                left_us => self.clock.sleep(left_us.min(TICK)).await,
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,32 @@
+//! An intent holds the digest of its command. If a newer version wrote the same command in another
+//! way, a `device_power` that runs during an upgrade would end in doubt.
+
+use super::callers::kwargs;
+use super::clock::SECOND;
+use super::setup;
+use super::site::{Sim, Site};
+use serde_json::{Value, json};
+
+#[test]
+fn a_request_for_power_is_written_as_at_the_feature_level_before_acts() {
+    let sim = Sim::new(setup::state(), 0, None);
+    let call = kwargs(json!({"devices": "d1", "to": "off"}));
+    let (id, waiter) = (sim.site().start("admin", "device_power", call).unwrap(), sim.clone());
+    let has_intent = |site: &Site| site.state.jobs.values().any(|job| job.has_acted());
+    sim.run(async move { assert!(waiter.until(60 * SECOND, has_intent).await) });
+    let state = sim.site().state.clone();
+    let command = &state.live_job(&id).unwrap().commands[0];
+    let revision = state.config.at(&["credentials", "a"]).unwrap().revision();
+    let target = json!({"name": "d1", "address": {"host": "d1", "port": null},
+        "bmc": {"kind": "redfish", "address": {"host": "d1-bmc", "port": 443}, "credential": "a",
+            "system": null, "authority": null, "answer_s": null},
+        "ssh": {"user": null, "credential": "a"},
+        "pins": {"bmc": null, "system": null, "cipher": null, "ssh": null},
+        "is": {"maker": null, "model": null, "serial": null, "uuid": null},
+        "labels": {}, "ports": []});
+    let login = json!({"user": "ops", "secret": "sealed", "ipmi": false, "revision": revision});
+    let before = json!({"key": "power-1", "node": command.node, "argv": [], "user": null,
+        "cwd": null, "env": {}, "stdin": "", "timeout_s": 60, "output_bytes_max": null,
+        "own": false, "act": {"target": target, "logins": {"a": login}, "to": "off"}});
+    assert_eq!(serde_json::from_str::<Value>(&command.spec).unwrap(), before);
+}

@@ -1,0 +1,244 @@
+//! The outside of a job function, driven as in `daemon/src/pipeline`.
+
+use super::clock::{Later, SECOND, TICK};
+use super::site::{Sim, Site};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tiebeam_core::admit::Kwargs;
+use tiebeam_core::job::parse_job_id;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::proposal::{Acquire, Body, Expire, Intent, Recorded};
+use tiebeam_core::{Job, Path, State, Tree};
+use tiebeam_devices::cell::Fault;
+use tiebeam_devices::order::{Survey, Surveyed};
+use tiebeam_executor::command::{self, Ask, Intended, Presence};
+use tiebeam_executor::expiry;
+use tiebeam_executor::run::Told;
+use tiebeam_jobs::world::{
+    CertificateOffer, CheckedCertificate, DebugFound, DebugWish, DerivedSecret, Part, SealedSecret,
+};
+use tiebeam_jobs::{CommandWish, JobError, World};
+use tiebeam_proto::record::{CommandRecord, JobRecord};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::Seen;
+
+/// Unlike the daemon's world, this one would let a dry run act: the function must not try.
+#[derive(Clone)]
+pub struct JobWorld {
+    pub sim: Sim,
+    pub job: u64,
+    pub given_up: Arc<AtomicBool>,
+}
+
+impl JobWorld {
+    /// The way to the log or back. Masters often change here, where a second run differs most.
+    pub async fn reach_log(&self) {
+        if self.sim.site().one_in(100) {
+            self.sim.site().elect();
+        }
+        self.sim.clock.sleep(SECOND / 50).await;
+    }
+
+    async fn put(self, body: Body) -> Result<(), JobError> {
+        self.reach_log().await;
+        let answer = self.sim.site().apply(body);
+        self.reach_log().await;
+        let site = self.sim.site();
+        match command::intended(&site.state, self.job, Told::Answered(&answer), site.office()) {
+            Intended::AskIn(_) => Ok(()),
+            Intended::Refused(refusal) => Err(refusal.into()),
+        }
+    }
+
+    fn ask(&self, wish: &CommandWish, digest: &str, began_us: u64) -> Ask {
+        let site = self.sim.site();
+        let online = site.seems_online(wish.node) || site.is_to_stop(self.job);
+        let node = Presence::of(online, site.now_us() - began_us, wish.timeout_s * SECOND);
+        command::ask(&site.state, (self.job, &wish.key), digest, self.given_up.load(Relaxed), node)
+    }
+
+    async fn run_command(self, wish: CommandWish) -> Result<CommandRecord, JobError> {
+        let (intent, began_us) = (self.intent(&wish), self.clock_us());
+        loop {
+            let due_us = expiry::due_us(&self.newest(), (self.job, &wish.key));
+            match due_us.ok_or_else(|| self.ask(&wish, &intent.digest, began_us)) {
+                Ok(due_us) if due_us <= self.clock_us() => {
+                    let expire = Expire { job: self.job, key: wish.key.clone() };
+                    self.clone().put(Body::Expire(expire)).await?;
+                    self.sim.site().count("request expired");
+                }
+                Ok(_) | Err(Ask::Await | Ask::AwaitNode) => self.sim.clock.sleep(TICK).await,
+                Err(Ask::Ended(record)) => return Ok(*record),
+                Err(Ask::Refused(refusal)) => return Err(refusal.into()),
+                Err(Ask::GiveUpNode(key)) => drop(self.record(&key, Value::Null).await?),
+                Err(Ask::Intend) => self.clone().put(Body::Intent(intent.clone())).await?,
+            }
+        }
+    }
+
+    fn intent(&self, wish: &CommandWish) -> Intent {
+        let spec = serde_json::to_string(wish).unwrap();
+        Intent {
+            job: self.job,
+            key: wish.key.clone(),
+            node: wish.node,
+            digest: BuildHasherDefault::<DefaultHasher>::new().hash_one(&spec).to_string(),
+            spec,
+            deadline_us: wish.timeout_s * SECOND,
+            time: Time(0),
+            terms: wish.terms,
+        }
+    }
+
+    async fn run_part(self, part: Part) -> Result<Arc<JobRecord>, JobError> {
+        let key = format!("part {}", part.key);
+        let id = match self.recorded(&key) {
+            Some(id) => id,
+            None => self.record(&key, json!(self.start_part(part)?)).await?,
+        };
+        let (_, child) = parse_job_id(id.as_str().unwrap()).unwrap();
+        let has_ended = |site: &Site| site.ledger.history.contains_key(&child);
+        self.sim.until(u64::MAX, |site| has_ended(site) || site.is_to_stop(self.job)).await;
+        if !has_ended(&self.sim.site()) {
+            self.sim.site().cancel(child, false);
+            self.sim.until(u64::MAX, has_ended).await;
+        }
+        Ok(self.sim.site().ledger.history[&child].clone())
+    }
+
+    fn start_part(&self, part: Part) -> Result<String, JobError> {
+        let (whole, mut site) = (self.own_job().unwrap(), self.sim.site());
+        if let Some(begun) = site.state.live_part(&whole, &part.key) {
+            return Ok(begun.record.job.to_string());
+        }
+        JobError::to_stop(&whole, site.now_us()).map_or(Ok(()), Err)?;
+        let kwargs = Kwargs {
+            params: part.params,
+            request_id: Some(format!("{}/{}", whole.record.job, part.key)),
+            reason: whole.record.reason.clone(),
+            deadline_s: Some(part.deadline_s),
+            ..Kwargs::default()
+        };
+        site.count("part");
+        site.start(&whole.record.user, part.job, kwargs)
+    }
+
+    /// Waits; true as soon as the job is to stop.
+    async fn is_stopped_within(&self, us: u64) -> bool {
+        self.sim.until(us, |site| site.is_to_stop(self.job)).await
+    }
+}
+
+/// Methods that no job of this simulation calls.
+macro_rules! unasked {
+    ($($name:ident($($given:ty),*) -> $answer:ty;)*) => {
+        $(fn $name(&self $(, _: $given)*) -> $answer {
+            panic!("a job asks for {}", stringify!($name))
+        })*
+    };
+}
+
+impl World for JobWorld {
+    fn master(&self) -> (u32, u64) {
+        let site = self.sim.site();
+        (site.master, site.state.term)
+    }
+    fn now(&self) -> Time {
+        Time(0)
+    }
+    fn clock_us(&self) -> u64 {
+        self.sim.clock.now_us()
+    }
+    fn newest(&self) -> Arc<State> {
+        self.sim.site().state.clone()
+    }
+    fn own_job(&self) -> Option<Arc<Job>> {
+        self.sim.site().state.jobs.get(&self.job).cloned()
+    }
+    fn node_facts(&self, _: u32) -> Value {
+        Value::Null
+    }
+    fn node_state(&self, node: u32) -> &'static str {
+        if self.sim.site().seems_online(node) { "online" } else { "offline" }
+    }
+    fn caught_up(&self, _: u32) -> bool {
+        true
+    }
+    fn command(&self, wish: CommandWish) -> Later<Result<CommandRecord, JobError>> {
+        Box::pin(self.clone().run_command(wish))
+    }
+    fn part(&self, part: Part) -> Later<Result<Arc<JobRecord>, JobError>> {
+        Box::pin(self.clone().run_part(part))
+    }
+    fn acquire(&self, lock: Lock) -> Later<Result<(), JobError>> {
+        Box::pin(self.clone().put(Body::Acquire(Acquire { job: self.job, lock })))
+    }
+    fn survey(&self, node: u32, survey: Survey) -> Later<Surveyed> {
+        let world = self.clone();
+        Box::pin(async move {
+            // What a look shows is already old when the job gets it.
+            let found = world.sim.site().survey(node, &survey);
+            let takes_us = world.sim.site().dice.below(2 * SECOND);
+            let is_stopped = world.is_stopped_within(takes_us).await;
+            if is_stopped { Err(Fault::Late.because("the look was stopped")) } else { found }
+        })
+    }
+    fn unasked(&self, asked: &BTreeSet<String>) -> Option<String> {
+        command::unasked(&self.newest(), self.job, asked)
+    }
+    fn recorded(&self, key: &str) -> Option<Value> {
+        command::recorded(&self.newest(), self.job, key)
+    }
+    fn record(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
+        let (world, key) = (self.clone(), key.to_owned());
+        Box::pin(async move {
+            if world.recorded(&key).is_none() {
+                let recorded = Recorded { job: world.job, key: key.clone(), value };
+                world.clone().put(Body::Recorded(recorded)).await?;
+            }
+            Ok(world.recorded(&key).unwrap())
+        })
+    }
+    fn pause(&self, milliseconds: u64) -> Later<()> {
+        let world = self.clone();
+        Box::pin(async move {
+            world.is_stopped_within(milliseconds * 1000).await;
+        })
+    }
+    fn hand_over(&self, _: &[u32]) -> Later<Result<(), JobError>> {
+        self.sim.site().count("handed over");
+        self.sim.site().elect();
+        Box::pin(async { Ok(()) })
+    }
+    fn hash_password(&self, _: String) -> Later<Result<String, JobError>> {
+        Box::pin(async { Ok("$argon2id$of-a-test".to_owned()) })
+    }
+    fn seal(&self, _: &Path, _: &Value) -> Result<SealedSecret, JobError> {
+        Ok(SealedSecret { text: "sealed".to_owned(), digest: "sha256:00".to_owned() })
+    }
+    fn progress(&self, _: u8, _: &str) {}
+
+    unasked! {
+        clock_off_us() -> Option<i64>;
+        check_ready_hash(&str) -> Result<(), JobError>;
+        derive(&str, &str) -> DerivedSecret;
+        revisions(Option<u64>, usize) -> Result<Vec<Arc<JobRecord>>, JobError>;
+        revision(u64) -> Result<Option<Arc<JobRecord>>, JobError>;
+        records(Time, i64) -> Later<Result<Vec<(u64, Seen)>, JobError>>;
+        job(&str) -> Result<Option<Seen>, JobError>;
+        worked_before(&Seen) -> Result<Option<Seen>, JobError>;
+        tree_at(u64) -> Result<Tree, JobError>;
+        node_booted(u32) -> Option<String>;
+        health() -> Value;
+        wait_published(u32, u64, u64) -> Later<bool>;
+        check_certificate(&CertificateOffer) -> Result<CheckedCertificate, JobError>;
+        certificates() -> Value;
+        verify_history() -> Later<Result<Value, JobError>>;
+        ca_fingerprint() -> Result<String, JobError>;
+        submitted_to() -> u32;
+        collect_debug(DebugWish) -> Later<Result<DebugFound, JobError>>;
+    }
+}
