@@ -93,6 +93,11 @@ impl Pdu {
     }
 }
 
+/// `pdu7` of `pdu7:12`.
+fn unit(outlet: &str) -> &str {
+    outlet.split_once(':').map_or(outlet, |(unit, _)| unit)
+}
+
 impl Registry {
     /// The outlet of this name.
     ///
@@ -110,11 +115,43 @@ impl Registry {
         Ok(Feed { name: name.to_owned(), address, credential, control, status })
     }
 
+    /// The registry with only the devices that an act on `device` looks up: its units, and what
+    /// else hangs on those. Hundreds of acts run at once, each with its own copy.
+    #[must_use]
+    pub fn around(mut self, device: &Device) -> Registry {
+        let is_near = |name: &str| device.entry.outlets.iter().any(|own| unit(own) == unit(name));
+        self.devices.retain(|name, entry| is_near(name) || texts(&entry["outlets"]).any(is_near));
+        self
+    }
+
     /// Whether a device other than `device` hangs on this outlet, however it writes the number.
     pub fn is_shared(&self, feed: &Feed, device: &str) -> bool {
         let others = self.devices.iter().filter(|(name, _)| *name != device);
         let outlets = others.flat_map(|(_, entry)| texts(&entry["outlets"]));
-        let of_unit = outlets.filter(|name| name.split(':').next() == feed.name.split(':').next());
+        let of_unit = outlets.filter(|name| unit(name) == unit(&feed.name));
         of_unit.filter_map(|name| self.feed(name).ok()).any(|other| other.control == feed.control)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_outlet_is_shared_however_its_number_is_written() {
+        let pdu = json!({"pdu": {"kind": "sentry3", "credential": "pdus"}});
+        let devices = json!({
+            "pdu7": pdu, "pdu8": pdu, "n1": {"outlets": ["pdu7:12", "pdu7:13"]},
+            "n2": {"outlets": ["pdu7:1.1.012"]}, "n3": {"outlets": ["pdu8:13"]},
+        });
+        let all =
+            Registry { devices: serde_json::from_value(devices).unwrap(), ..Registry::default() };
+        let near = all.clone().around(&all.device("n1").unwrap());
+        assert!(near.devices.keys().eq(["n1", "n2", "pdu7"]));
+        for registry in [all, near] {
+            let is_shared = |name| registry.is_shared(&registry.feed(name).unwrap(), "n1");
+            assert_eq!(["pdu7:12", "pdu7:13"].map(is_shared), [true, false]);
+        }
     }
 }

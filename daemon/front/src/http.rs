@@ -125,7 +125,10 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
     let service = connection.shared.service.as_ref();
     match found {
         Endpoint::Rpc | Endpoint::Rest => call(connection, parts, body, found).await,
-        Endpoint::Facade(_) => facade::answer(connection, &parts).await,
+        // No route reads a body.
+        Endpoint::Facade(_) => {
+            refused(&parts, body, facade::answer(connection, &parts).await).await
+        }
         Endpoint::Join => joining::join(connection, parts, body).await,
         Endpoint::WebSocket => ws::open(connection, parts).await,
         Endpoint::Master => probes::master(service, parts.uri.query()),

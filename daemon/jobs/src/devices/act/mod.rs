@@ -41,6 +41,7 @@ pub(super) async fn run(run: Run) -> Result<Value, JobError> {
     let registry = Registry::of(&state.config);
     let device = given::devices(&registry, run.params())?.pop();
     let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
+    let registry = registry.around(&device);
     let machine = Machine::new(&run, &registry, &call, &device);
     let mut told = json!({});
     let ended = carry_out(&machine, &mut told).await;
