@@ -45,6 +45,8 @@ pub fn register(lab: &Lab, node: &TestNode, count: u32) {
         let mut fields = with_bmc(machine, "ipmi");
         fields["ssh"] = sshd::login();
         fields["up_s"] = json!(60);
+        // Beside booting containers, `ipmitool` may get little of the processor.
+        fields["bmc"]["answer_s"] = json!(30);
         set(node, &format!("n{machine:04}"), fields);
     }
     has(&trust(node, "all"), json!({"pinned": format!("n[0001-{count:04}]")}));
@@ -135,14 +137,16 @@ fn containers_are_drained_rebooted_and_resumed_while_a_user_works() {
         scope.spawn(|| assert_eq!(typed(&node, line).matches("by: ssh").count(), 3));
         let look = || {
             slurm.wait_for("n0002", "draining");
-            (typed(&node, "devices --checks jobs,slurm,reason"), boots(&machines))
+            (Rows::look(&node, "n0002", &["jobs", "reason"]), boots(&machines))
         };
         // The batch job ends even if the look panics, or the reboot would wait for days.
         let meanwhile = scope.spawn(look).join();
         std::fs::remove_file(job_file).expect("it is ours");
         meanwhile.expect("the machine drains")
     });
-    mentions(&meanwhile.0, "n0002\tup\t1\tdraining\ttiebeam job 11.");
+    println!("meanwhile: {}", meanwhile.0.row("n0002"));
+    meanwhile.0.has("n0002", json!({"state": "up", "jobs": 1}));
+    mentions(&meanwhile.0.row("n0002")["reason"], "tiebeam job 11.");
     assert_eq!((meanwhile.1, boots(&machines)), (vec![2, 1, 1], vec![2, 2, 2]));
     assert_eq!(slurm.jobs(), ["COMPLETED"]);
     for name in ["n0001", "n0002", "n0003"] {
