@@ -1,7 +1,7 @@
 //! Permits: rights to do some acts on some devices.
 //!
 //! Which permits cover a call is decided at admission and travels in the call's
-//! [`Scope`](crate::act::Scope); a permit never changes what it covers. Apply decides whether one
+//! [`Scope`]; a permit never changes what it covers. Apply decides whether one
 //! of them still holds, and counts its uses, so two masters cannot spend one use twice.
 
 use crate::act::Scope;

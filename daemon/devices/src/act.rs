@@ -5,7 +5,7 @@
 
 use crate::entry::Target;
 use crate::order::{Grant, Logins};
-use crate::outlet::Feed;
+use crate::pdu::Feed;
 use crate::program::Program;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 
 use crate::address::{Address, is_word};
 use crate::condition::Condition;
-use crate::ladder::{self, Rung};
-use crate::outlet::Pdu;
+use crate::pdu::Pdu;
+use crate::rung::{self, Rung};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -299,7 +299,7 @@ impl Entry {
 
     /// The ladder.
     pub fn rungs(&self) -> Vec<Rung> {
-        self.ladder.clone().unwrap_or_else(|| ladder::USUAL.into())
+        self.ladder.clone().unwrap_or_else(|| rung::USUAL.into())
     }
 
     /// The selectors of the members that reach the device.

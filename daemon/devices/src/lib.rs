@@ -5,7 +5,7 @@
 //! process that talks to devices. The probe answers with a [`cell`] for each [`check`]; [`state`]
 //! and [`table`] draw the conclusions, and [`advice`] names what to do.
 //!
-//! An [`act`] is one request that changes something. The [`ladder`] chooses among such requests by
+//! An [`act`] is one request that changes something. The `ladder` chooses among such requests by
 //! a [`sight`] of the machine, and the [`watch`] says whether the machine has restarted.
 //!
 //! This crate does no I/O. It is on the request path: it returns errors and never panics.
@@ -19,13 +19,16 @@ pub mod condition;
 pub mod entry;
 pub mod hostlist;
 pub mod import;
-pub mod ladder;
+mod ladder;
 pub mod order;
-pub mod outlet;
+mod outlet;
+pub mod pdu;
 pub mod program;
 pub mod registry;
+pub mod rung;
 pub mod select;
 pub mod sight;
 pub mod state;
 pub mod table;
+mod validate;
 pub mod watch;

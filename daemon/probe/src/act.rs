@@ -3,15 +3,13 @@
 use crate::bmc::{self, Purpose};
 use crate::child::Ended;
 use crate::cycle::Supply;
+use crate::evidence::{Done, tell};
 use crate::{expiry, program, slurm, ssh};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use tiebeam_devices::act::{ANSWER_S, Act, INCOMPLETE, NOT_SENT, Step};
-use tiebeam_devices::cell::{self, Fault, Miss};
+use tiebeam_devices::cell::{self, Fault};
 use tiebeam_devices::program::Program;
-
-/// Whether a step did all that it should. An error means that nothing was sent.
-pub type Done = Result<bool, Miss>;
 
 /// Does the step of the order once.
 pub async fn main() -> ExitCode {
@@ -23,12 +21,6 @@ pub async fn main() -> ExitCode {
             ExitCode::from(NOT_SENT)
         }
     }
-}
-
-/// Prints a line of evidence. A reader that has gone must not end a cycle half way.
-pub fn tell(line: impl std::fmt::Display) {
-    use std::io::Write;
-    let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 async fn carry_out() -> Done {

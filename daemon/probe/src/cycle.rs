@@ -1,14 +1,14 @@
 //! Off and on in one process, so that no cancel and no change of masters comes between the two.
 //! A BMC's own cycle is never used: an "on" after that would prove nothing.
 
-use crate::act::{Done, tell};
 use crate::bmc::{self, Purpose};
+use crate::evidence::{Done, tell};
 use crate::{expiry, snmp};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
 use tiebeam_devices::act::{Act, BACK_ON_S, Power};
 use tiebeam_devices::cell::Miss;
-use tiebeam_devices::outlet::Feed;
+use tiebeam_devices::pdu::Feed;
 use tokio::time::{sleep, timeout};
 
 /// Seconds without power after a BMC's off, and after outlets: a BMC must lose its power, too.

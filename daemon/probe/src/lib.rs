@@ -13,14 +13,17 @@
 mod act;
 mod bmc;
 mod child;
+mod credential;
 mod cycle;
 mod echo;
+mod evidence;
 pub mod expiry;
 mod limits;
 mod look;
 mod memo;
 mod net;
 mod program;
+mod scope;
 mod serve;
 mod slurm;
 mod snmp;

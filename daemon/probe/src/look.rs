@@ -3,8 +3,8 @@
 use crate::bmc::{self, Purpose, Report};
 use crate::child::Ended;
 use crate::memo::{Memo, lock};
+use crate::scope::Scope;
 use crate::ssh::facts::{self, Facts};
-use crate::survey::Scope;
 use crate::{echo, net, program};
 use futures_util::future::{FutureExt, join_all};
 use serde_json::{Map, Value, json};
@@ -66,7 +66,7 @@ impl Look<'_> {
                 let age = last.map(|(when, _)| json!(when.elapsed().as_secs()));
                 finding.details.extend(age.map(|age| ("state_age_s".to_owned(), age)));
                 finding.state = Some(last.map_or(DeviceState::Unknown, |(_, state)| *state));
-                finding.cells.insert(Check::State, Err(crate::survey::no_time()));
+                finding.cells.insert(Check::State, Err(crate::scope::no_time()));
             }
             None => {}
         }

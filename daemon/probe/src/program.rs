@@ -1,7 +1,7 @@
 //! Running a site's own program, on the member or on the device.
 
 use crate::child::{self, Ended, OUTPUT_BYTES_MAX};
-use crate::{ssh, survey};
+use crate::{credential, ssh};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,7 +59,7 @@ async fn on_member(
     if program.credential.is_none() {
         return child::run(command, limit, OUTPUT_BYTES_MAX).await;
     }
-    let login = survey::login(logins, program.credential.as_ref())?;
+    let login = credential::login(logins, program.credential.as_ref())?;
     let input = json!({
         "device": target.name, "address": target.address.host, "labels": target.labels,
         "user": login.user, "secret": login.secret,

@@ -1,6 +1,6 @@
 //! Slurm: one `sinfo` for all of its nodes, and `scontrol` to drain and resume one.
 
-use crate::act::{Done, tell};
+use crate::evidence::{Done, tell};
 use crate::{child, expiry};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

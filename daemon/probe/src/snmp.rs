@@ -1,12 +1,12 @@
 //! Reading and switching one outlet by SNMP v2c.
 
-use crate::{net, survey};
+use crate::{credential, net};
 use snmp2::{AsyncSession, Oid, Value};
 use std::time::Duration;
 use tiebeam_devices::act::Power;
 use tiebeam_devices::cell::{Fault, Miss};
 use tiebeam_devices::order::Logins;
-use tiebeam_devices::outlet::{Feed, Switch};
+use tiebeam_devices::pdu::{Feed, Switch};
 
 /// Time for an answer.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ pub async fn set(feed: &Feed, logins: &Logins, to: Power) -> Result<(), Miss> {
 async fn ask(feed: &Feed, logins: &Logins, object: &Switch, new: Option<i64>) -> Result<i64, Miss> {
     let failed =
         |why: &dyn std::fmt::Display| Fault::Failed.because(format!("{}: {why}", feed.name));
-    let community = survey::login(logins, Some(&feed.credential))?.secret.as_bytes();
+    let community = credential::login(logins, Some(&feed.credential))?.secret.as_bytes();
     let address = net::resolve(&feed.address.host, feed.address.port.unwrap_or_default()).await?;
     let oid = Oid::from(&object.oid).map_err(|_| failed(&"its `oid` is malformed"))?;
     let exchange = async || {

@@ -3,40 +3,18 @@
 use crate::bmc::{self, Purpose};
 use crate::look::{self, Look};
 use crate::memo::{Freshness, Memo};
+use crate::scope::Scope;
 use crate::{net, slurm, ssh};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_devices::cell::{self, Fault, Miss};
+use tiebeam_devices::cell::{self, Fault};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Target;
-use tiebeam_devices::order::{Finding, Grant, Login, Logins, Question, Request, Survey, Surveyed};
-use tokio::time::{Instant, timeout_at};
+use tiebeam_devices::order::{Finding, Question, Request, Surveyed};
+use tokio::time::Instant;
 
 static SLURM: Memo<Surveyed> = Memo::new();
-
-/// What the looks of one survey share.
-pub struct Scope {
-    /// The survey without its targets.
-    pub survey: Survey,
-    /// What the member's settings say of each program.
-    pub grants: BTreeMap<String, Result<Grant, String>>,
-    /// How new answers must be.
-    pub fresh: Freshness,
-}
-
-/// The cell of a check that the survey did not reach.
-pub fn no_time() -> Miss {
-    Fault::Late.because("no time; ask for fewer devices, or raise timeout_s")
-}
-
-/// The credential of this name, with its secret.
-pub fn login<'a>(logins: &'a Logins, name: Option<&String>) -> Result<&'a Login, Miss> {
-    let name =
-        name.ok_or_else(|| Fault::Failed.because("the device's entry names no credential"))?;
-    let login = logins.get(name).filter(|login| !login.secret.is_empty());
-    login.ok_or_else(|| Fault::Failed.because(format!("{name} has no secret; run credential_set")))
-}
 
 /// Answers a request.
 pub async fn run(Request { mut survey, grants, .. }: Request) -> Surveyed {
@@ -60,17 +38,6 @@ pub async fn run(Request { mut survey, grants, .. }: Request) -> Surveyed {
 }
 
 impl Scope {
-    /// Does work unless the survey's time ends first.
-    pub async fn in_time<T>(&self, work: impl Future<Output = Result<T, Miss>>) -> Result<T, Miss> {
-        let deadline = self.fresh.began + Duration::from_secs(self.survey.timeout_s);
-        timeout_at(deadline, work).await.unwrap_or_else(|_| Err(no_time()))
-    }
-
-    /// The revision that set a credential.
-    pub fn revision(&self, credential: &str) -> Option<u64> {
-        self.survey.logins.get(credential).map(|login| login.revision)
-    }
-
     async fn finding(&self, target: &Target, checks: &[Check]) -> Finding {
         match &self.survey.question {
             Question::Checks | Question::Slurm => {

@@ -7,7 +7,7 @@ mod tls;
 
 use crate::limits::with_socket;
 use crate::memo::lock;
-use crate::{net, survey};
+use crate::{credential, net};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -121,7 +121,7 @@ pub async fn is_there(bmc: &Bmc) -> Cell {
 /// Talks to a device's BMC. An error means that nothing was sent which could change the device.
 pub async fn talk(target: &Target, logins: &Logins, purpose: Purpose) -> Result<Report, Miss> {
     let bmc = target.bmc.as_ref().ok_or_else(|| Fault::Failed.because("the device has no BMC"))?;
-    let login = survey::login(logins, bmc.credential.as_ref())?;
+    let login = credential::login(logins, bmc.credential.as_ref())?;
     let address = locate(bmc).await?;
     let memory = lock(&MEMORIES).entry(address).or_default().clone();
     let asked = Instant::now();

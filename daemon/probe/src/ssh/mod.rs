@@ -149,7 +149,7 @@ pub async fn run(
     pin.iter().for_each(|file| file.as_known_hosts(&mut ssh));
     let mut user = way.user.as_ref();
     if way.credential.is_some() {
-        let login = crate::survey::login(logins, way.credential.as_ref())?;
+        let login = crate::credential::login(logins, way.credential.as_ref())?;
         user = user.or(Some(&login.user));
         // ssh closes every other inherited file. It opens this one anew, and so reads from the
         // start; as input for the device the file is at its end.

@@ -12,8 +12,8 @@ use tiebeam_core::{State, level};
 use tiebeam_devices::act::Power;
 use tiebeam_devices::address::is_word;
 use tiebeam_devices::entry::Device;
-use tiebeam_devices::ladder::Rung;
 use tiebeam_devices::registry::Registry;
+use tiebeam_devices::rung::Rung;
 use tiebeam_devices::select;
 use tiebeam_proto::RpcError;
 

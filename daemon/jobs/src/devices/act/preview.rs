@@ -7,8 +7,8 @@ use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};
 use tiebeam_devices::entry::Device;
-use tiebeam_devices::ladder::Rung;
 use tiebeam_devices::registry::Registry;
+use tiebeam_devices::rung::Rung;
 use tiebeam_devices::sight::Sight;
 
 /// The lines by device.

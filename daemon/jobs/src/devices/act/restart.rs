@@ -5,7 +5,7 @@ use super::{members, rules, switch};
 use crate::JobError;
 use serde_json::{Value, json};
 use tiebeam_devices::act::{Power, Step};
-use tiebeam_devices::ladder::Rung;
+use tiebeam_devices::rung::Rung;
 use tiebeam_devices::sight::{self, Sight};
 use tiebeam_devices::watch::{Verdict, Watch};
 
