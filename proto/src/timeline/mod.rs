@@ -1,7 +1,7 @@
 //! What happened, in order: rows and answers from the records of the history.
 //!
 //! The records come in the order of the chain. [`order`] puts them in the order in which things
-//! happened, [`rows`] says each in a line, [`outages`] joins what belongs to one failure of a node,
+//! happened, `rows` says each in a line, [`outages`] joins what belongs to one failure of a node,
 //! and [`answers`] says first what was asked for. Nothing is guessed: what "followed" something is
 //! bound to it by the records. All of it is pure, so whoever has records can use it.
 
