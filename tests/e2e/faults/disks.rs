@@ -117,7 +117,9 @@ fn a_master_whose_sync_fails_ends_and_another_one_leads() {
     let (failed, heir) = (name(master), name(next));
     let (stopped, new) = ([failed, "stopped", "sync"], [heir, "master", failed, "sync"]);
     let story = told(&site.cluster, json!({"about": failed}), &[&stopped, &new]);
-    story.has(&[&stopped, &new]);
+    // The master hands over as it fails, so its heir may lead a moment before the process ends.
+    story.has(&[&stopped]);
+    story.has(&[&new]);
     story.answers(&[failed, "Input/output error", "It was the master", heir]);
     site.run(master);
     load.end("EIO under the master");
