@@ -114,6 +114,9 @@ fn a_master_whose_sync_fails_ends_and_another_one_leads() {
     drop(injected);
     let next = site.master_among(&site.others(master));
     println!("node {} leads", 11 + next);
+    site.run(master);
+    load.end("EIO under the master");
+    // Only now: the load takes any job that is not its own for a fault.
     let (failed, heir) = (name(master), name(next));
     let (stopped, new) = ([failed, "stopped", "sync"], [heir, "master", failed, "sync"]);
     let story = told(&site.cluster, json!({"about": failed}), &[&stopped, &new]);
@@ -121,8 +124,6 @@ fn a_master_whose_sync_fails_ends_and_another_one_leads() {
     story.has(&[&stopped]);
     story.has(&[&new]);
     story.answers(&[failed, "Input/output error", "It was the master", heir]);
-    site.run(master);
-    load.end("EIO under the master");
     site.compare();
 }
 

@@ -203,7 +203,8 @@ fn log_end(data: &Path) -> Result<(), Failure> {
 
 fn snapshot(data: &Path, count: usize) -> Result<(), Failure> {
     for path in files(&data.join("snapshots"), "snap-", "")?.iter().rev().take(count) {
-        flip(path, fs::metadata(path)?.len() / 2)?;
+        // The middle of the body. The middle of a small file is unused room behind the head.
+        flip(path, fs::metadata(path)?.len().midpoint(4096))?;
     }
     Ok(())
 }
