@@ -1,0 +1,1 @@
+"""Clusters, and the neighbours that they talk to."""

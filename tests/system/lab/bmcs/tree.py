@@ -1,0 +1,110 @@
+"""The resources of a BMC by path: made up here, or recorded from a real one."""
+
+import json
+import os
+import uuid
+from pathlib import Path
+
+ROOT = "/redfish/v1"
+UPDATES = f"{ROOT}/UpdateService"
+INVENTORY = f"{UPDATES}/FirmwareInventory"
+TASKS = f"{ROOT}/TaskService/Tasks"
+SESSIONS = f"{ROOT}/SessionService/Sessions"
+MANAGER = f"{ROOT}/Managers/1"
+CHASSIS = f"{ROOT}/Chassis/1"
+POWER = f"{CHASSIS}/Power"
+
+FIVE_TARGETS = dict.fromkeys(["BMC", "BIOS", "CPLD", "NIC", "PSU"], "1.0")
+RESET_TYPES = ("On", "ForceOff", "GracefulShutdown", "ForceRestart")
+
+
+def recorded_trees():
+    """The names of the trees in the folder that TIEBEAM_REDFISH_TREES names, if any."""
+    folder = os.environ.get("TIEBEAM_REDFISH_TREES")
+    return sorted(file.stem for file in Path(folder).glob("*.json")) if folder else []
+
+
+def recorded(name):
+    file = Path(os.environ["TIEBEAM_REDFISH_TREES"], f"{name}.json")
+    return {path.rstrip("/"): body for path, body in json.loads(file.read_text()).items()}
+
+
+def link(path):
+    return {"@odata.id": path}
+
+
+def collection(paths):
+    return {"Members": [link(path) for path in paths], "Members@odata.count": len(paths)}
+
+
+def members(tree, path):
+    return [each["@odata.id"].rstrip("/") for each in tree.get(path, {}).get("Members", [])]
+
+
+def _well():
+    return {"Status": {"State": "Enabled", "Health": "OK"}}
+
+
+def _action(path, name, **allowed):
+    lists = {f"{key}@Redfish.AllowableValues": list(values) for key, values in allowed.items()}
+    return {"Actions": {f"#{name}": {"target": f"{path}/Actions/{name}", **lists}}}
+
+
+def _services():
+    parts = ["Systems", "Managers", "Chassis", "UpdateService", "SessionService"]
+    return {
+        ROOT: {
+            "RedfishVersion": "1.15.0",
+            "Tasks": link(f"{ROOT}/TaskService"),
+            **{name: link(f"{ROOT}/{name}") for name in parts},
+        },
+        f"{ROOT}/TaskService": {"Tasks": link(TASKS)},
+        TASKS: collection([]),
+        f"{ROOT}/SessionService": {"Sessions": link(SESSIONS)},
+        f"{ROOT}/Managers": collection([MANAGER]),
+        MANAGER: {
+            "ManagerType": "BMC",
+            **_well(),
+            **_action(MANAGER, "Manager.Reset", ResetType=["GracefulRestart"]),
+        },
+        f"{ROOT}/Chassis": collection([CHASSIS]),
+        CHASSIS: {"ChassisType": "RackMount", "Power": link(POWER), **_well()},
+        POWER: {"PowerSupplies": [{"Name": f"Power Supply {at}", **_well()} for at in (1, 2)]},
+        UPDATES: {
+            "ServiceEnabled": True,
+            "FirmwareInventory": link(INVENTORY),
+            **_action(UPDATES, "UpdateService.SimpleUpdate", TransferProtocol=["HTTP"]),
+        },
+    }
+
+
+def made_up(serial, targets=None, systems=("1",), maker="Acme", model="R1", resets=RESET_TYPES):
+    """`targets` maps each item's id to its version, or to its fields.
+
+    An item such as `Node0.BIOS` belongs to the system `Node0`.
+    """
+    targets = FIVE_TARGETS if targets is None else targets
+    tree = _services()
+    tree[f"{ROOT}/Systems"] = collection([f"{ROOT}/Systems/{name}" for name in systems])
+    for path in members(tree, f"{ROOT}/Systems"):
+        tree[path] = {
+            "Manufacturer": maker,
+            "Model": model,
+            "SerialNumber": serial,
+            "UUID": str(uuid.uuid4()),
+            "PowerState": "On",
+            "BootProgress": {"LastState": "OSRunning"},
+            "Links": {"Chassis": [link(CHASSIS)], "ManagedBy": [link(MANAGER)]},
+            **_well(),
+            **_action(path, "ComputerSystem.Reset", ResetType=resets),
+        }
+    tree[INVENTORY] = collection([f"{INVENTORY}/{name}" for name in targets])
+    for name, fields in targets.items():
+        item = {"Updateable": True} | (fields if isinstance(fields, dict) else {"Version": fields})
+        if owners := [each for each in systems if name.startswith(f"{each}.")]:
+            item["RelatedItem"] = [link(f"{ROOT}/Systems/{each}") for each in owners]
+        tree[f"{INVENTORY}/{name}"] = item
+    for path, body in tree.items():
+        name = path.rpartition("/")[2]
+        tree[path] = {**link(path), "Id": name, "Name": name, **body}
+    return tree

@@ -1,0 +1,143 @@
+"""What a BMC does with one update request, from the fetch until the version runs."""
+
+import asyncio
+import hashlib
+import json
+import uuid
+from dataclasses import dataclass
+
+from . import wire
+
+
+@dataclass
+class Script:
+    """How an update differs from a good one."""
+
+    # Where the answer names the task: "location", "body", "nowhere"; "none" if there is no task.
+    task: str = "location"
+    # The task's state and percentage until the image is written.
+    state: str = "Running"
+    percent: int = 40
+    write_s: float = 0
+    # The words with which the task ends badly, and its state then. The old version stays.
+    fails: str | None = None
+    failed_state: str = "Exception"
+    # The task stays open and asks for a restart, during which the image is written.
+    pending: bool = False
+    # The task vanishes when the writing begins.
+    forgets: bool = False
+    # What comes to run, and where, whatever the image says.
+    version: str | None = None
+    target: str | None = None
+    # The restart that the version needs, whatever the image says: none, bmc, host or cold.
+    restart: str | None = None
+    restarts_itself: bool = False
+    # What the BMC has after its restart with this image.
+    new_key: bool = False
+    new_certificate: bool = False
+    new_password: str | None = None
+
+
+def image_bytes(target, version, restart="none", size=2000):
+    """A file for the item with this id. No two are equal, and a BMC notices any damage."""
+    head = {"target": target, "version": version, "restart": restart, "salt": uuid.uuid4().hex}
+    body = (json.dumps(head) + "\n").encode().ljust(size - 32, b"\xff")
+    return body + hashlib.sha256(body).digest()
+
+
+class Update:
+    def __init__(self, bmc, request):
+        self.bmc = bmc
+        self.request = request
+        self.script = bmc.script
+        # One of fetching, writing, staged, done and failed.
+        self.stage = "fetching"
+        self.target = self.version = self.restart = None
+        self.task = {} if self.script.task == "none" else bmc.add_task(self.script.state)
+        self.work = bmc.farm.spawn(self._run())
+
+    @property
+    def under_way(self):
+        return self.stage not in ("done", "failed")
+
+    def concerns(self, host):
+        others = tuple(f"{each.id}." for each in self.bmc.hosts if each is not host)
+        return self.restart in ("host", "cold") and not self.target.startswith(others)
+
+    def _say(self, state, words, status="OK", code="Update.1.0.UpdateInProgress"):
+        message = {"Message": words, "MessageId": code, "Severity": status}
+        messages = [*self.task.get("Messages", []), message]
+        self.task.update(TaskState=state, TaskStatus=status, Messages=messages)
+
+    def fail(self, words):
+        self.stage = "failed"
+        self._say(self.script.failed_state, words, "Critical", "Update.1.0.ApplyFailed")
+        self.work.cancel()
+
+    async def _fetch(self):
+        await self.bmc.passes("fetch")
+        url = self.request["ImageURI"]
+        try:
+            status, body = await wire.fetch(url, lambda: self.bmc.passes("transfer"))
+        except wire.BROKEN:
+            status, body = "broken", b""
+        self.bmc.fetches.append(status)
+        if status != 200 or hashlib.sha256(body[:-32]).digest() != body[-32:]:
+            return None
+        return json.loads(body.partition(b"\n")[0])
+
+    async def _run(self):
+        if not (image := await self._fetch()):
+            self.fail("Unable to transfer the image.")
+            return
+        named = [path.rpartition("/")[2] for path in self.request.get("Targets", [])]
+        target = named[0] if named else image["target"]
+        self.script = script = self.bmc.scripts.get(target, self.script)
+        self.target = script.target or target
+        self.version = script.version or image["version"]
+        self.restart = script.restart or image["restart"]
+        if self.target not in self.bmc.items:
+            self.fail("The image is for no part of this machine.")
+        elif script.pending:
+            self.stage = "staged"
+            words = "Awaiting a restart of the system to apply the image."
+            self._say("Pending", words, code="Update.1.0.AwaitToUpdate")
+        else:
+            await self._write()
+
+    async def _write(self):
+        self.stage = "writing"
+        self.bmc.writes.append((self.target, self.version))
+        self.task["PercentComplete"] = self.script.percent
+        self._say(self.script.state, "The image is being written.")
+        if self.script.forgets:
+            self.bmc.forget_task(self.task["@odata.id"])
+        await self.bmc.passes("write")
+        await self.bmc.passes(f"write {self.target}")
+        await asyncio.sleep(self.script.write_s)
+        if self.script.fails:
+            self.fail(self.script.fails)
+            return
+        self._complete()
+        self.stage = "staged"
+        self.restarted(("none",))
+        if self.script.restarts_itself and self.restart == "bmc":
+            self.bmc.farm.spawn(self.bmc.reboot())
+        elif self.script.restarts_itself:
+            next(filter(self.concerns, self.bmc.hosts)).start()
+
+    def _complete(self):
+        self.task["PercentComplete"] = 100
+        self._say("Completed", "The image is written.", code="Update.1.0.UpdateSuccessful")
+
+    def restarted(self, kinds):
+        if self.stage != "staged" or self.restart not in kinds:
+            return
+        if self.script.pending:
+            self.bmc.writes.append((self.target, self.version))
+            self._complete()
+        self.stage = "done"
+        self.bmc.items[self.target]["Version"] = self.version
+        self.bmc.password = self.script.new_password or self.bmc.password
+        if self.script.new_key or self.script.new_certificate:
+            self.bmc.renew(self.script.new_key)
