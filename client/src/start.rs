@@ -17,7 +17,8 @@ pub struct StartOptions {
     /// Idempotency key, at most 64 characters. Without one the client makes one for each start,
     /// so give one only if the same start may be sent by another process too.
     pub request_id: Option<String>,
-    /// RFC 3339 time; the job waits until then.
+    /// The job begins at this RFC 3339 time, or within an hour after it. An ISO 8601 interval in
+    /// seconds replaces that hour: `2026-11-22T01:00:00Z/PT600S`.
     pub not_before: Option<String>,
     /// The change is undone unless confirmed in this time (whole seconds).
     pub confirm_within: Option<Duration>,
@@ -45,7 +46,13 @@ impl StartOptions {
         put("reason", self.reason.as_ref().map(|text| json!(text)));
         put("deadline_s", self.deadline.map(|time| json!(time.as_secs())));
         put("confirm_within_s", self.confirm_within.map(|time| json!(time.as_secs())));
-        put("not_before", self.not_before.as_ref().map(|text| json!(text)));
+        let time = self.not_before.as_deref();
+        let interval = time.and_then(|text| {
+            let (start, seconds) = text.strip_suffix('S')?.split_once("/PT")?;
+            Some((start, seconds.parse::<u64>().ok()?))
+        });
+        put("not_before", interval.map(|(start, _)| start).or(time).map(Value::from));
+        put("start_within_s", interval.map(|(_, seconds)| json!(seconds)));
         put("plan", self.plan.as_ref().map(|text| json!(text)));
         put("wait_s", wait_s.map(|seconds| json!(seconds)));
         // A volatile read keeps nothing, its key neither; and doing it twice does no harm.

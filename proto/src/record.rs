@@ -91,7 +91,10 @@ pub struct Scheduling {
     pub locks: Arc<[String]>,
     /// Node id of the master that took the job.
     pub master: u32,
-    /// Its term.
+    /// The time before which the job was not to begin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_before: Option<Time>,
+    /// The master's term.
     pub term: u64,
     /// Cluster time between submission and schedule.
     pub waited_us: u64,
@@ -422,6 +425,24 @@ pub struct Archived {
     pub link: ChainLink,
     /// RFC 8785 JSON of the record, without the link: the bytes that were hashed.
     pub canonical: Arc<[u8]>,
+}
+
+impl JobRecord {
+    /// The permit that allowed the job.
+    pub fn permit(&self) -> Option<u64> {
+        self.right.as_ref()?.strip_prefix("permit ")?.parse().ok()
+    }
+
+    /// Whether this is the dry run of an act.
+    pub fn is_preview(&self) -> bool {
+        self.mode == Mode::DryRun && self.kind == Kind::Act
+    }
+
+    /// Of a part: the id of its whole, and its key there.
+    pub fn part_of(&self) -> Option<(&str, &str)> {
+        let request = &self.request;
+        request.request_id.as_ref().filter(|_| request.protocol == "internal")?.split_once('/')
+    }
 }
 
 #[cfg(test)]

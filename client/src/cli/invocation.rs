@@ -36,9 +36,12 @@ pub struct Invocation {
     /// Idempotency key: the same key never runs twice. One is made unless you give one
     #[arg(long, value_name = "KEY")]
     pub request_id: Option<String>,
-    /// Do not begin before this time (RFC 3339)
-    #[arg(long, value_name = "TIME", hide = true)]
+    /// Begin at this time: 2026-11-22T01:00:00+01:00
+    #[arg(long, value_name = "TIME")]
     pub not_before: Option<String>,
+    /// Give up if the job cannot begin so soon after that time [default: 3600]
+    #[arg(long, value_name = "SECONDS", requires = "not_before")]
+    pub start_within: Option<u64>,
     /// Undo the change unless `config_confirm` comes in this many seconds
     #[arg(long, value_name = "SECONDS", hide = true)]
     pub confirm_within: Option<u64>,
@@ -74,7 +77,10 @@ impl Invocation {
             dry_run: self.dry_run,
             volatile: self.volatile,
             request_id: self.request_id.clone(),
-            not_before: self.not_before.clone(),
+            not_before: self.not_before.clone().map(|time| match self.start_within {
+                Some(seconds) => format!("{time}/PT{seconds}S"),
+                None => time,
+            }),
             confirm_within: self.confirm_within.map(Duration::from_secs),
             plan: self.plan.clone(),
         }

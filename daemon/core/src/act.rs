@@ -1,7 +1,7 @@
 //! What State knows of jobs that act on devices. All of it comes with
 //! [`level::ACTS`](crate::level::ACTS); no older entry has any of these fields.
 
-use crate::job::Job;
+use crate::job::{Command, Job};
 use crate::lock::Lock;
 use crate::state::State;
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,9 @@ pub struct Scope {
     pub permits: Vec<u64>,
     /// What the job does itself; `None` if it only looks, or leaves the acts to its parts.
     pub aim: Option<Aim>,
+    /// The permit of which an earlier part of the same whole has used this device's use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paid: Option<u64>,
 }
 
 /// One act on one device.
@@ -98,6 +101,13 @@ pub fn lock(device: &str) -> Lock {
     Lock::write(format!("acts/{device}"))
 }
 
+impl Command {
+    /// Cluster time at which a request without a known end counts as expired.
+    pub fn expiry_us(&self) -> u64 {
+        self.deadline_us.saturating_add(EXPIRY_MARGIN_US)
+    }
+}
+
 impl Job {
     /// The act that this job does itself.
     pub fn aim(&self) -> Option<&Aim> {
@@ -111,9 +121,7 @@ impl Job {
 
     /// The key of this job among the parts of `whole`, if it is one of them.
     pub fn part_key(&self, whole: &Job) -> Option<&str> {
-        let request = &self.record.request;
-        let id = request.request_id.as_ref().filter(|_| request.protocol == "internal")?;
-        id.strip_prefix(&*whole.record.job)?.strip_prefix('/')
+        self.record.part_of().filter(|(id, _)| **id == *whole.record.job).map(|(_, key)| key)
     }
 }
 
@@ -127,10 +135,25 @@ impl State {
     /// first.
     pub fn taken(&self, device: &str) -> Option<String> {
         let lock = lock(device);
-        let live = self.jobs.values().find(|job| !job.has_ended() && job.locks.contains(&lock));
+        let is_live = |job: &Job| !job.has_ended() && !self.deferred.contains(&job.sequence);
+        let live = self.jobs.values().find(|job| is_live(job) && job.locks.contains(&lock));
         let doubt = self.doubts.values().find(|doubt| doubt.locks.contains(&lock));
         live.map(|job| format!("job {} acts on it already", job.record.job))
             .or(doubt.map(|doubt| format!("job {} holds it in doubt; see lock_list", doubt.job)))
+    }
+
+    /// The parts of a job that wait or run.
+    pub fn live_parts(&self, whole: &str) -> impl Iterator<Item = &Arc<Job>> {
+        let live = self.running.iter().chain(&self.waiting).map(|job| &self.jobs[job]);
+        live.filter(move |job| job.record.part_of().is_some_and(|(id, _)| id == whole))
+    }
+
+    /// Whether a job is a part whose whole has ended or is cancelled.
+    pub fn is_orphan(&self, job: &Job) -> bool {
+        let whole = job.record.part_of().map(|(id, _)| self.live_job(id));
+        whole.is_some_and(|live| {
+            live.is_none_or(|whole| whole.has_ended() || whole.cancel.is_some())
+        })
     }
 
     /// The part of a job with this key, if that part is live.

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use tiebeam_proto::error::shown;
 use tiebeam_proto::limits::{NESTING_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX};
 use tiebeam_proto::nearest::nearest;
+use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
 /// What a call of a job says beside its parameters.
@@ -29,13 +30,18 @@ pub struct Kwargs {
     pub reason: Option<String>,
     /// Seconds from submission to the deadline.
     pub deadline_s: Option<u64>,
+    /// The job does not begin before this time.
+    pub not_before: Option<Time>,
+    /// Seconds after that time in which the job may begin.
+    pub start_within_s: Option<u64>,
 }
 
 /// Keys that a later version brings.
-const LATER: [&str; 3] = ["not_before", "confirm_within_s", "plan"];
+const LATER: [&str; 2] = ["confirm_within_s", "plan"];
 
 /// Keys of this version, for the hint.
-const KEYS: &str = "params, dry_run, volatile, request_id, wait_s, reason, deadline_s";
+const KEYS: &str =
+    "params, dry_run, volatile, request_id, wait_s, reason, deadline_s, not_before, start_within_s";
 
 fn invalid(field: &str, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
@@ -72,6 +78,8 @@ impl Kwargs {
             "request_id" => self.request_id = request_id(value)?,
             "reason" => self.reason = reason(value)?,
             "deadline_s" => self.deadline_s = seconds(key, value)?.map(|s| s.ceil() as u64),
+            "not_before" => self.not_before = time(key, value)?,
+            "start_within_s" => self.start_within_s = seconds(key, value)?.map(|s| s.ceil() as u64),
             "wait_s" => self.wait_ms = seconds(key, value)?.map(|s| (s * 1000.0) as u64),
             _ => {
                 let text = format!("there is no key {:?} beside `params`", shown(key));
@@ -126,6 +134,16 @@ fn seconds(key: &str, value: &Value) -> Result<Option<f64>, RpcError> {
     }
 }
 
+fn time(key: &str, value: &Value) -> Result<Option<Time>, RpcError> {
+    match value.as_str().and_then(Time::parse) {
+        None if !value.is_null() => {
+            Err(invalid(key, format!("`{key}` must be a time with its zone"))
+                .hint("such as 2026-11-22T01:00:00+01:00"))
+        }
+        time => Ok(time),
+    }
+}
+
 fn request_id(value: &Value) -> Result<Option<String>, RpcError> {
     let text = match value {
         Value::Null => return Ok(None),
@@ -167,6 +185,12 @@ pub fn check_kwargs(declaration: &Declaration, kwargs: &Kwargs) -> Result<(), Rp
     }
     if kwargs.dry_run && declaration.kind == Kind::Act && !declaration.previews {
         return Err(RpcError::not_in_this_version("dry_run"));
+    }
+    if kwargs.volatile && kwargs.not_before.is_some() {
+        return Err(invalid("not_before", "a volatile job cannot begin later"));
+    }
+    if kwargs.start_within_s.is_some_and(|seconds| seconds == 0 || kwargs.not_before.is_none()) {
+        return Err(invalid("start_within_s", "give at least 1 second, and `not_before`"));
     }
     if kwargs.deadline_s == Some(0) {
         return Err(invalid("deadline_s", "`deadline_s` must be at least 1"));

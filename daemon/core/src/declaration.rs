@@ -198,6 +198,8 @@ pub struct Declaration {
     pub scope: Option<fn(&State, Principal<'_>, &Params) -> Scope>,
     /// Whether a job that acts knows `dry_run`. Any other one would act.
     pub previews: bool,
+    /// Whether the job waits for its turn without using up its deadline.
+    pub is_patient: bool,
     /// The version that brought it.
     pub since: &'static str,
     /// The feature level from which on it is there.
@@ -242,6 +244,7 @@ impl Declaration {
         state_check: |_, _, _| Ok(()),
         scope: None,
         previews: false,
+        is_patient: false,
         since: "0.1.0",
         since_level: 1,
     };

@@ -38,6 +38,7 @@ pub fn state() -> State {
 /// There is no user admin.
 pub fn submission(state: &State) -> Submission {
     Submission {
+        start: None,
         name: "config_set".into(),
         kind: Kind::Modify,
         user: "admin".into(),

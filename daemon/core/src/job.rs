@@ -38,6 +38,9 @@ pub struct Job {
     pub commands: Vec<Command>,
     /// Recorded inputs of the job function.
     pub recorded: OrdMap<String, Value>,
+    /// When the job may begin, if its deadline counts from then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<crate::start::Start>,
 }
 
 /// A command that has an intent.
@@ -123,6 +126,7 @@ impl Job {
                 locks: s.locks.iter().map(ToString::to_string).collect(),
                 base_revision: 0,
                 waited_us: 0,
+                not_before: s.start.and_then(|start| start.not_before),
             },
             stages: Stages { submitted: Some(s.submitted), ..Stages::default() },
             commands: Vec::new(),
@@ -143,6 +147,7 @@ impl Job {
             cancel: None,
             commands: Vec::new(),
             recorded: OrdMap::new(),
+            start: s.start,
         }
     }
 

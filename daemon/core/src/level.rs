@@ -20,8 +20,12 @@ pub const RECORDED: u32 = 3;
 pub const DEVICES: u32 = 4;
 /// From this level on there are permits and advice, and requests to devices expire.
 pub const ACTS: u32 = 5;
+/// From this level on there is firmware, jobs hold devices, and a job may begin later.
+pub const FIRMWARE: u32 = 6;
+/// From this level on there are feeds, and members restart by a job.
+pub const FEEDS: u32 = 7;
 /// One level more than the newest: that of the build for tests of upgrades.
-pub const NEXT: u32 = ACTS + 1;
+pub const NEXT: u32 = FEEDS + 1;
 
 /// The newest feature level that this version supports. The feature `next-level` makes a build that
 /// stands for the next version, so that tests can upgrade to it. The shipped program has no such

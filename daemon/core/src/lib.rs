@@ -18,6 +18,7 @@ pub mod declaration;
 pub mod diff;
 pub mod draft;
 pub mod effect;
+pub mod feed;
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
 pub mod genesis;
@@ -34,6 +35,7 @@ pub mod schedule;
 pub mod schema;
 pub mod settings;
 pub mod snapshot;
+pub mod start;
 pub mod state;
 pub mod told;
 pub mod tree;

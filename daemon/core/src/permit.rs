@@ -100,7 +100,7 @@ impl State {
     pub(crate) fn permit_for(&self, user: &str, scope: &Scope) -> Option<u64> {
         let covering = self.permits_of(user, self.clock_us);
         let covering = covering.filter(|(id, _)| scope.permits.contains(id));
-        covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id)
+        scope.paid.or(covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id))
     }
 
     /// Drops the permits that have ended. A later user of the same name must not inherit one.

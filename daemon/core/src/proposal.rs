@@ -121,6 +121,9 @@ pub struct Submission {
     pub deadline_us: u64,
     /// When the call was admitted.
     pub submitted: Time,
+    /// When the job may begin, if its deadline counts from then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<crate::start::Start>,
 }
 
 /// One thing a plan looked at.
@@ -424,6 +427,10 @@ bodies! {
     Expire(Expire) = 20,
     /// A running job takes one more lock, if that is free.
     Acquire(Acquire) = 21,
+    /// The time of a deferred job has come.
+    Enqueue(crate::start::Enqueue) = 22,
+    /// A feed's cursor moves.
+    Fed(crate::feed::Fed) = 23,
 }
 
 /// The end of a request that nobody has reported.

@@ -29,6 +29,9 @@ pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
 /// The sections that describe devices. Their jobs check their rules, so a new rule needs no level.
 pub const DEVICE_SECTIONS: [&str; 5] = ["advice", "credentials", "devices", "profiles", "programs"];
 
+/// The sections that firmware updates use, and those of feeds. No rollback touches them.
+pub const SITE_SECTIONS: [&str; 4] = ["feeds", "firmware", "remote_volumes", "vcenters"];
+
 /// Why a configuration is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {why}")]
@@ -66,7 +69,7 @@ pub fn check(
     for section in &touched {
         match section.as_str() {
             "users" | "groups" | "nodes" | "settings" | "ssl" | "cluster" | "app" | "schemas" => {}
-            other if DEVICE_SECTIONS.contains(&other) && level >= since_level(other) => {}
+            other if since_level(other).is_some_and(|since| level >= since) => {}
             other => {
                 return Err(violation(&Path::root(), format!("there is no section {other:?}")));
             }
@@ -83,8 +86,13 @@ pub fn check(
     Ok(())
 }
 
-fn since_level(device_section: &str) -> u32 {
-    if device_section == "advice" { crate::level::ACTS } else { crate::level::DEVICES }
+fn since_level(section: &str) -> Option<u32> {
+    match section {
+        "advice" => Some(crate::level::ACTS),
+        "feeds" => Some(crate::level::FEEDS),
+        _ if SITE_SECTIONS.contains(&section) => Some(crate::level::FIRMWARE),
+        _ => DEVICE_SECTIONS.contains(&section).then_some(crate::level::DEVICES),
+    }
 }
 
 fn sections_of(changed: &str, new: &Tree) -> Vec<String> {

@@ -212,6 +212,12 @@ pub struct State {
     pub jobs: OrdMap<u64, Arc<Job>>,
     /// Jobs in stage submitted.
     pub waiting: OrdSet<u64>,
+    /// Jobs whose `not_before` has not come. They block nobody.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    pub deferred: OrdSet<u64>,
+    /// The cursor of each feed.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub fed: OrdMap<String, u64>,
     /// Jobs in stages scheduled and executed.
     pub running: OrdSet<u64>,
     /// Jobs that made a revision and have no committed stamp.

@@ -51,9 +51,51 @@ pub enum Step {
     Program { program: Program, words: BTreeMap<String, String> },
     /// Changes what Slurm does with its `node`; `reason` marks the drain of this job.
     Slurm { change: Draining, node: String, reason: String },
+    /// One request of a firmware update. The output is a [`Receipt`].
+    Update(Update),
+    /// Sends a host into maintenance mode or out of it. The act's target is the vCenter.
+    Maintenance { host: String, enters: bool },
     /// One request to the BMC.
     #[serde(untagged)]
     Power(Power),
+}
+
+/// A request to a BMC during a firmware update.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "each variant explains its fields")]
+pub enum Update {
+    /// Fetch `url` for the `item` at this path, and apply it `at_once` or at the next restart.
+    Fetch { url: String, item: String, at_once: bool },
+    /// The BMC restarts itself.
+    RestartBmc,
+    /// Delete the `task` at this path, if it still waits for a restart.
+    Withdraw { task: String },
+}
+
+impl Update {
+    /// Seconds for the answer. Some BMCs fetch the image before they answer.
+    pub const fn answer_s(&self) -> u64 {
+        if matches!(self, Update::Fetch { .. }) { 120 } else { ANSWER_S }
+    }
+}
+
+/// A BMC's answer to an [`Update`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Receipt {
+    /// `None` if no answer came.
+    pub status: Option<u16>,
+    /// The path of the task that the BMC named.
+    pub task: Option<String>,
+    /// For messages.
+    pub said: String,
+}
+
+impl Receipt {
+    /// Whether the BMC said yes; `None` without an answer. Every status but 2xx is a no.
+    pub fn is_yes(&self) -> Option<bool> {
+        self.status.map(|status| (200..300).contains(&status))
+    }
 }
 
 /// A change in the scheduler.
@@ -107,7 +149,8 @@ impl Step {
     pub fn seconds(&self) -> u64 {
         match self {
             Step::Ssh => 15,
-            Step::Power(_) | Step::Feed(_) => BEGIN_S + ANSWER_S,
+            Step::Power(_) | Step::Feed(_) | Step::Maintenance { .. } => BEGIN_S + ANSWER_S,
+            Step::Update(update) => BEGIN_S + update.answer_s(),
             Step::Cycle { down_s, .. } => BEGIN_S + down_s + BACK_ON_S,
             Step::Program { program, .. } => BEGIN_S + program.seconds(),
             Step::Slurm { .. } => 30,
@@ -121,7 +164,7 @@ impl Step {
             Step::Cycle { feeds, .. } | Step::Feed(feeds) if !feeds.is_empty() => {
                 feeds.iter().map(|feed| &feed.credential).collect()
             }
-            Step::Power(_) | Step::Cycle { .. } => {
+            Step::Power(_) | Step::Cycle { .. } | Step::Update(_) | Step::Maintenance { .. } => {
                 target.bmc.iter().flat_map(|bmc| &bmc.credential).collect()
             }
             Step::Ssh => of_ssh.collect(),

@@ -77,3 +77,8 @@ pub fn printable(text: &str) -> impl Iterator<Item = char> {
 pub fn ok() -> Cell {
     Ok("ok".into())
 }
+
+/// A foreign value as one short line, if that value is a text and not empty.
+pub fn text(value: &Value) -> Option<String> {
+    value.as_str().map(line).filter(|text| !text.is_empty())
+}

@@ -2,6 +2,7 @@
 
 use crate::address::{Address, is_word};
 use crate::condition::Condition;
+use crate::hold::Hold;
 use crate::pdu::Pdu;
 use crate::rung::{self, Rung};
 use serde::de::DeserializeOwned;
@@ -12,8 +13,8 @@ use tiebeam_core::act::KEPT_MAX;
 use tiebeam_proto::RpcError;
 
 /// Fields that describe one machine, and so stand in no profile.
-pub const OWN_FIELDS: [&str; 9] =
-    ["also", "groups", "held", "is", "labels", "node", "outlets", "pins", "profile"];
+pub const OWN_FIELDS: [&str; 10] =
+    ["also", "groups", "held", "host", "is", "labels", "node", "outlets", "pins", "profile"];
 
 /// The fields of a device or profile. `daemon/docs/devices.md` says what each one means.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -27,15 +28,18 @@ pub struct Entry {
     down_s: Option<u16>,
     pub groups: Vec<String>,
     pub held: Option<Hold>,
+    pub host: Option<String>,
     pub is: Identity,
     pub labels: BTreeMap<String, String>,
     pub ladder: Option<Vec<Rung>>,
+    look_s: Option<f64>,
     pub node: Option<u32>,
     pub outlets: Vec<String>,
     pub pdu: Option<Pdu>,
     per_day: Option<usize>,
     pub pins: Pins,
     pub profile: Option<String>,
+    pub repin: Option<Repin>,
     pub scheduler: Option<Scheduler>,
     pub ssh: Option<SshEntry>,
     up_s: Option<u16>,
@@ -43,19 +47,12 @@ pub struct Entry {
     pub want: BTreeMap<String, Condition>,
 }
 
-/// A person's claim on a device.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
-    /// The one user who may still act.
-    pub by: String,
-    /// In that user's words.
-    pub why: String,
-}
-
-impl std::fmt::Display for Hold {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "held by {}: {}", self.by, crate::cell::line(&self.why))
-    }
+/// When a job may pin a BMC's new key by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Repin {
+    /// Once, after the job's own update of that BMC.
+    AfterUpdate,
 }
 
 /// The workload manager that knows a device.
@@ -222,7 +219,7 @@ pub struct Target {
 }
 
 /// A device with its profiles filled in.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Device {
     /// The merged fields.
     pub entry: Entry,
@@ -274,6 +271,9 @@ impl Entry {
         if self.via.is_some() && self.members().is_empty() {
             return Err(RpcError::invalid("via", "name members by id, name or label=value"));
         }
+        if !(50..=600_000).contains(&self.look_ms()) {
+            return Err(RpcError::invalid("look_s", "give 0.05 to 600 seconds"));
+        }
         if self.per_day() > KEPT_MAX {
             return Err(RpcError::invalid("per_day", format!("give 0 to {KEPT_MAX}")));
         }
@@ -290,6 +290,11 @@ impl Entry {
     /// Seconds that the machine gets to come up: servers with much memory need many minutes.
     pub fn up_s(&self) -> u64 {
         self.up_s.unwrap_or(900).into()
+    }
+
+    /// Milliseconds between two looks that confirm a firmware update; the unit of its waits.
+    pub fn look_ms(&self) -> u64 {
+        (self.look_s.unwrap_or(30.0) * 1000.0) as u64
     }
 
     /// Restarts within a day, so that a script makes no boot loop.

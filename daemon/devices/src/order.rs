@@ -6,8 +6,10 @@
 use crate::cell::{Cell, Miss};
 use crate::check::Check;
 use crate::entry::{Identity, Pins, Target};
+use crate::firmware::inventory::{Depth, Inventory};
 use crate::program::Program;
 use crate::state::DeviceState;
+use crate::vcenter::Host;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -78,6 +80,17 @@ pub enum Question {
     Trust,
     /// Every system behind a Redfish service, by the first of these credentials that is taken.
     Discover(Vec<String>),
+    /// The machine and its firmware.
+    Firmware(Depth),
+    /// One host of a vCenter, or all hosts. The target is the vCenter.
+    Hosts(Option<String>),
+}
+
+impl Question {
+    /// Seconds for one machine. A BMC needs about a second for each firmware item.
+    pub const fn seconds(&self) -> u64 {
+        if matches!(self, Question::Firmware(_)) { 300 } else { 60 }
+    }
 }
 
 /// How a member lets a site's program run.
@@ -123,6 +136,12 @@ pub struct Finding {
     pub credential: Option<String>,
     /// The IP addresses of the device.
     pub addresses: Vec<IpAddr>,
+    /// The answer to [`Question::Firmware`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub firmware: Option<Inventory>,
+    /// The answer to [`Question::Hosts`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Host>,
 }
 
 impl Finding {

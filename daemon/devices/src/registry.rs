@@ -5,8 +5,11 @@
 
 use crate::check::{self, Check};
 use crate::entry::{Device, Entry, read_fields};
+use crate::firmware::depot::Volume;
 use crate::order::{Login, Logins};
 use crate::program::Program;
+use crate::vcenter::Vcenter;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::Tree;
@@ -32,6 +35,10 @@ pub struct Registry {
     pub advice: Section,
     /// With sealed secrets.
     pub credentials: Logins,
+    /// The vCenters that `host` may name.
+    pub vcenters: BTreeMap<String, Vcenter>,
+    /// Stores of files. They use credentials too.
+    pub volumes: BTreeMap<String, Volume>,
 }
 
 /// The entry of this name, or the refusal with the nearest name.
@@ -47,9 +54,28 @@ pub fn find<'a, T>(
     entries.get(name).ok_or_else(|| RpcError::no_such(field, kind, name, known))
 }
 
+/// The entries below a path, by name.
+pub fn entries<T: DeserializeOwned>(config: &Tree, path: &[&str]) -> BTreeMap<String, T> {
+    let nodes =
+        config.at(path).and_then(|node| node.as_map()).into_iter().flat_map(|map| map.iter());
+    nodes
+        .filter_map(|(name, node)| Some((name.to_string(), T::deserialize(node.to_value()).ok()?)))
+        .collect()
+}
+
 impl Registry {
     /// Reads the sections.
     pub fn of(config: &Tree) -> Registry {
+        Registry::with(config, |_| true)
+    }
+
+    /// The same with one device, if `name` is a device's own: a fleet has thousands of parts.
+    pub fn for_one(config: &Tree, name: &str) -> Registry {
+        let is_own = config.at(&["devices", name]).is_some();
+        Registry::with(config, |device| !is_own || device == name)
+    }
+
+    fn with(config: &Tree, keeps: impl Fn(&str) -> bool) -> Registry {
         let nodes = |section: &str| {
             let map = config.at(&[section]).and_then(|node| node.as_map());
             map.into_iter().flat_map(|map| map.iter()).map(|(name, node)| (name.to_string(), node))
@@ -67,7 +93,12 @@ impl Registry {
             (name, login)
         });
         Registry {
-            devices: values("devices"),
+            devices: nodes("devices")
+                .filter(|(name, _)| keeps(name))
+                .map(|(name, node)| (name, node.to_value()))
+                .collect(),
+            vcenters: entries(config, &["vcenters"]),
+            volumes: entries(config, &["remote_volumes"]),
             profiles: values("profiles"),
             programs: values("programs"),
             advice: values("advice"),

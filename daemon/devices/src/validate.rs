@@ -35,6 +35,12 @@ impl Registry {
         for (name, fields) in &self.advice {
             Rule::read(self, name, fields).map_err(of(name))?;
         }
+        for name in self.vcenters.keys() {
+            self.vcenter("name", name).map_err(of(name))?;
+        }
+        for (name, volume) in &self.volumes {
+            self.check_credential("credential", volume.credential.as_ref()).map_err(of(name))?;
+        }
         self.check_devices()
     }
 
@@ -91,6 +97,7 @@ impl Registry {
 
     fn check_entry(&self, entry: &Entry) -> Result<(), RpcError> {
         entry.check()?;
+        entry.host.iter().try_for_each(|host| self.host(host).map(drop))?;
         entry.ladder.iter().try_for_each(|rungs| self.check_ladder(rungs))?;
         entry.outlets.iter().try_for_each(|name| self.feed(name).map(drop))?;
         self.check_credential("pdu", entry.pdu.as_ref().and_then(|pdu| pdu.credential.as_ref()))?;

@@ -3,7 +3,6 @@
 
 use crate::run::is_to_stop;
 use tiebeam_core::State;
-use tiebeam_core::act::EXPIRY_MARGIN_US;
 
 /// Requests that one member has under way at most: half of the commands that a member runs.
 const REQUESTS_MAX: usize = 128;
@@ -21,7 +20,7 @@ pub fn left_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
 pub fn due_us(state: &State, (job, key): (u64, &str)) -> Option<u64> {
     let job = state.jobs.get(&job).filter(|job| !job.has_ended())?;
     let (_, request) = job.unsettled_requests().find(|(_, one)| one.key == key)?;
-    Some(request.deadline_us.saturating_add(EXPIRY_MARGIN_US))
+    Some(request.expiry_us())
 }
 
 /// Whether a member can take one more request.

@@ -129,7 +129,7 @@ impl<F: Faults> Run<F> {
             view: base_view(state, job),
             attempts: 0,
             stop: None,
-            was_at_work: job.needs.scope.is_some(),
+            was_at_work: job.needs.scope.is_some() || job.is_patient(),
         }
     }
 
@@ -210,6 +210,10 @@ impl<F: Faults> Run<F> {
                 }
                 _ => plan,
             };
+        }
+        // A BMC writes on after a cancel, and only the job's function knows that.
+        if plan.outcome == Outcome::Indeterminate && self.job.is_patient() {
+            return plan;
         }
         let by = live.and_then(|job| job.cancel.as_deref());
         let why = match (&self.stop, by, plan.outcome) {

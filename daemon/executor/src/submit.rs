@@ -13,6 +13,7 @@ use tiebeam_core::effect::Answer;
 use tiebeam_core::lock::{Lock, LockSet};
 use tiebeam_core::proposal::{Needs, Plan, RequestKey, RunOnce, Submission};
 use tiebeam_core::requests::Lookup;
+use tiebeam_core::start::{self, Start};
 use tiebeam_core::{State, settings};
 use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
@@ -92,6 +93,9 @@ pub fn admit<F: Faults>(
     ),
 ) -> Result<Admitted<F>, Declined> {
     admit::check_kwargs(declaration, &kwargs).map_err(Declined::Malformed)?;
+    if kwargs.not_before.is_some() && state.feature_level < tiebeam_core::level::FIRMWARE {
+        return Err(Declined::Malformed(RpcError::not_in_this_version("not_before")));
+    }
     let params = admit::check_params(declaration, &kwargs.params).map_err(Declined::Malformed)?;
     let needs = needs(declaration, &params);
     let Caller { user, request, nonce, submitted } = caller;
@@ -107,7 +111,8 @@ pub fn admit<F: Faults>(
         None => String::new(),
         Some(_) if faults.skips(Step::DigestCall) => String::new(),
         Some(_) => {
-            digest(&json!([declaration.name, Value::Object(params.clone()), kwargs.dry_run]))
+            let call = [json!(declaration.name), json!(params), json!(kwargs.dry_run)];
+            digest(&call.into_iter().chain(kwargs.not_before.map(|time| json!(time))).collect())
         }
     };
     Ok(Admitted {
@@ -203,7 +208,21 @@ impl<F: Faults> Admitted<F> {
             term,
             deadline_us: deadline_s.saturating_mul(1_000_000),
             submitted: self.submitted,
+            start: self.start(deadline_s),
         }
+    }
+
+    fn start(&self, deadline_s: u64) -> Option<Start> {
+        let (not_before, is_patient) = (self.kwargs.not_before, self.declaration.is_patient);
+        let within_s = self.kwargs.start_within_s.unwrap_or(start::WITHIN_S);
+        let within_us = not_before.map_or(start::TURN_US, |_| within_s * 1_000_000);
+        let lasts_us = deadline_s.saturating_mul(1_000_000);
+        (not_before.is_some() || is_patient).then_some(Start {
+            not_before,
+            within_us,
+            lasts_us,
+            is_patient,
+        })
     }
 
     /// The one entry of a job that was planned between these two wall times.
@@ -229,7 +248,9 @@ impl<F: Faults> Admitted<F> {
     /// Whether the job may be done in one entry: it can be, and nobody holds, awaits or carries a
     /// lock in its way. Then its locks are in flight until they are released.
     pub fn goes_once(&self, state: &State, flight: &mut Flight) -> bool {
-        self.declaration.way == Way::Once && flight.reserve(state, &self.locks)
+        self.declaration.way == Way::Once
+            && self.kwargs.not_before.is_none()
+            && flight.reserve(state, &self.locks)
     }
 }
 

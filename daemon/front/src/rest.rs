@@ -13,13 +13,15 @@ use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 
 /// The keys that a `kwargs` object may hold beside `params`.
-const KWARGS: [&str; 9] = [
+const KWARGS: [&str; 11] = [
     "dry_run",
     "volatile",
     "request_id",
     "wait_s",
     "reason",
     "not_before",
+    "start_within_s",
+    "base_revision",
     "deadline_s",
     "confirm_within_s",
     "plan",

@@ -36,11 +36,21 @@ pub static JOBS: &[&Job] = &[
     &crate::devices::device_reboot::JOB,
     &crate::devices::device_release::JOB,
     &crate::devices::device_remove::JOB,
+    &crate::devices::firmware::device_return::JOB,
     &crate::devices::device_run::JOB,
     &crate::devices::device_set::JOB,
     &crate::devices::device_status::JOB,
     &crate::devices::device_trust::JOB,
     &crate::devices::device_undefine::JOB,
+    &crate::devices::firmware::firmware_flash::JOB,
+    &crate::devices::firmware::firmware_full_update::JOB,
+    &crate::devices::firmware::firmware_image_delete::JOB,
+    &crate::devices::firmware::firmware_image_load::JOB,
+    &crate::devices::firmware::firmware_image_set::JOB,
+    &crate::devices::firmware::firmware_snapshot_create::JOB,
+    &crate::devices::firmware::firmware_snapshot_delete::JOB,
+    &crate::devices::firmware::firmware_status::JOB,
+    &crate::devices::firmware::firmware_update::JOB,
     &crate::configuration::general_settings::JOB,
     &crate::users::group_create::JOB,
     &crate::users::group_delete::JOB,
@@ -71,6 +81,10 @@ pub static JOBS: &[&Job] = &[
     &crate::devices::permit_issue::JOB,
     &crate::devices::permit_list::JOB,
     &crate::devices::permit_revoke::JOB,
+    &crate::devices::firmware::remote_volume::ADD,
+    &crate::devices::firmware::remote_volume::INFO,
+    &crate::devices::firmware::remote_volume::LIST,
+    &crate::devices::firmware::remote_volume::REMOVE,
     &crate::users::right_check::JOB,
     &crate::nodes::service_list::JOB,
     &crate::nodes::service_restart::JOB,
@@ -84,12 +98,22 @@ pub static JOBS: &[&Job] = &[
     &crate::users::user_list::JOB,
     &crate::users::user_modify::JOB,
     &crate::users::user_passwd::JOB,
+    &crate::devices::firmware::vcenter_remove::JOB,
+    &crate::devices::firmware::vcenter_set::JOB,
+    &crate::devices::firmware::vcenter_sync::JOB,
     &crate::history::what_happened::JOB,
 ];
 
 /// The job of this name.
 pub fn find(name: &str) -> Option<&'static Job> {
     JOBS.binary_search_by(|job| job.declaration.name.cmp(name)).ok().map(|at| JOBS[at])
+}
+
+/// The same among the jobs, too, that are in no list because no caller starts them by name.
+pub fn find_any(name: &str) -> Option<&'static Job> {
+    use crate::devices::firmware::{device_claim, device_repin};
+    let unlisted = [&crate::users::user_init::USER_INIT, &device_claim::JOB, &device_repin::JOB];
+    find(name).or(unlisted.into_iter().find(|job| job.declaration.name == name))
 }
 
 /// The jobs of a cluster at this feature level, in the order of names.

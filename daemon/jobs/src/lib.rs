@@ -26,7 +26,7 @@ mod select;
 mod users;
 pub mod world;
 
-pub use catalogue::{JOBS, find, find_at, listed, needs, needs_of};
+pub use catalogue::{JOBS, find, find_any, find_at, listed, needs, needs_of};
 pub use cluster::node_add::NODE_JOIN;
 pub use error::JobError;
 pub use job::{Job, JobFn};

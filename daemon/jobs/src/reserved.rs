@@ -6,7 +6,7 @@
 use tiebeam_proto::RpcError;
 
 /// Whole names, in order.
-const NAMES: [&str; 24] = [
+const NAMES: [&str; 21] = [
     "config_confirm",
     "db_create",
     "db_delete",
@@ -18,9 +18,6 @@ const NAMES: [&str; 24] = [
     "file_get",
     "file_list",
     "file_put",
-    "firmware_full_update",
-    "firmware_rolling_update",
-    "firmware_update",
     "plugin_add",
     "plugin_list",
     "plugin_remove",
@@ -34,7 +31,8 @@ const NAMES: [&str; 24] = [
 ];
 
 /// Names that were given up, each with the job that took its place: a node is a member.
-const REPLACED: [(&str, &str); 11] = [
+const REPLACED: [(&str, &str); 12] = [
+    ("firmware_rolling_update", "firmware_update"),
     ("hw_discover", "device_discover"),
     ("hw_register", "device_set"),
     ("node_history", "what_happened"),
@@ -67,7 +65,7 @@ fn successor(name: &str) -> Option<&'static str> {
 pub fn is_reserved(name: &str) -> bool {
     NAMES.binary_search(&name).is_ok()
         || successor(name).is_some()
-        || FAMILIES.iter().any(|family| name.starts_with(family))
+        || FAMILIES.iter().any(|family| name.starts_with(family)) && crate::find(name).is_none()
 }
 
 /// The refusal of a call of a reserved job.

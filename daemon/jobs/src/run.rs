@@ -2,18 +2,19 @@
 //! read, and the outside through [`World`].
 
 use crate::error::JobError;
-use crate::world::{CommandWish, World};
+use crate::world::{CommandWish, Part, World};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::declaration::{Params, Principal};
 use tiebeam_core::draft::Draft;
+use tiebeam_core::lock::Lock;
 use tiebeam_core::member::MemberChange;
 use tiebeam_core::proposal::{Derived, Plan, Write};
 use tiebeam_core::{Path, State, Tree, tree};
-use tiebeam_proto::record::{Change, CommandRecord, Mode};
-use tiebeam_proto::{Kind, Outcome};
+use tiebeam_proto::Outcome;
+use tiebeam_proto::record::{Change, CommandRecord};
 
 /// One run of a job function. Cloning it gives another handle of the same run.
 #[derive(Clone)]
@@ -58,8 +59,41 @@ impl Run {
 
     /// Whether this is the dry run of an act.
     pub fn is_preview(&self) -> bool {
-        let job = self.world().own_job();
-        job.is_some_and(|job| job.record.mode == Mode::DryRun && job.record.kind == Kind::Act)
+        self.world().own_job().is_some_and(|job| job.record.is_preview())
+    }
+
+    /// The job's id; empty if the job is done in one entry.
+    pub fn job_id(&self) -> String {
+        self.world().own_job().map(|job| job.record.job.to_string()).unwrap_or_default()
+    }
+
+    /// Why the job is to begin nothing more, if there is a reason.
+    pub fn to_stop(&self) -> Option<JobError> {
+        JobError::to_stop(&*self.world().own_job()?, self.world().clock_us())
+    }
+
+    /// Tells that so many of `count` things are done.
+    pub fn progress(&self, done: usize, count: usize, text: &str) {
+        self.world().progress(u8::try_from(done * 100 / count.max(1)).unwrap_or(100), text);
+    }
+
+    /// Waits for one more lock, which the job then holds until its end.
+    pub async fn acquire(&self, lock: Lock) -> Result<(), JobError> {
+        while self.world().own_job().is_some_and(|job| !job.locks.contains(&lock)) {
+            self.to_stop().map_or(Ok(()), Err)?;
+            match self.world().newest().locks_held.conflicts(std::slice::from_ref(&lock)) {
+                true => self.world().pause(50).await,
+                false => self.world().acquire(lock.clone()).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a part without which this job is declined.
+    pub async fn short_part(&self, part: Part) -> Result<(), JobError> {
+        let record = self.world().part(part).await?;
+        let why = || JobError::Declined(record.result.result_desc.clone().unwrap_or_default());
+        (record.outcome == Some(Outcome::Ok)).then_some(()).ok_or_else(why)
     }
 
     /// The parameters, checked against the declaration.

@@ -11,6 +11,7 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::{Path, State, Tree};
 use tiebeam_devices::act::Act;
 use tiebeam_devices::cell::Fault;
+use tiebeam_devices::firmware::depot::Errand;
 use tiebeam_devices::order::{Survey, Surveyed};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -152,6 +153,30 @@ pub struct Part {
     pub key: String,
     /// Seconds that it may take.
     pub deadline_s: u64,
+    /// How the part hangs on its whole.
+    pub bond: Bond,
+}
+
+/// How a part hangs on its whole.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Bond {
+    /// Whether the part outlives a whole that is to stop. The whole then gets the record so far.
+    pub goes_on: bool,
+    /// The permits that the part inherits.
+    pub permits: Vec<u64>,
+    /// The permit of which an earlier part has used this device's use.
+    pub paid: Option<u64>,
+}
+
+impl Part {
+    /// A part that only writes a revision, and is known by its job's name.
+    pub fn short(job: &'static str, params: Value, bond: &Bond) -> Part {
+        let (params, bond) = (
+            params.as_object().cloned().unwrap_or_default(),
+            Bond { goes_on: false, ..bond.clone() },
+        );
+        Part { job, params, key: job.to_owned(), deadline_s: 600, bond }
+    }
 }
 
 /// What was gathered.
@@ -239,6 +264,22 @@ pub trait World: Send + Sync {
     fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, Surveyed> {
         let _ = (node, survey);
         Box::pin(async { Err(Fault::Failed.because("no device can be reached from here")) })
+    }
+    /// Has a member do something with its image files. The log gets nothing of that.
+    fn errand(&self, _node: u32, _errand: Errand) -> BoxFuture<'static, Result<Value, String>> {
+        Box::pin(async { Err("there are no images here".to_owned()) })
+    }
+    /// The record of a job, live or archived.
+    fn record_of(&self, _job: &str) -> Option<Arc<JobRecord>> {
+        None
+    }
+    /// What a running job last said of its progress.
+    fn progress_of(&self, _job: &str) -> Option<String> {
+        None
+    }
+    /// Why the master's last try failed at what it owes: the return of a `held` device, a `feed`.
+    fn arrear(&self, _kind: &str, _subject: &str) -> Option<String> {
+        None
     }
     /// A command that an earlier run of this job recorded and that is not among those that this run
     /// asked for, if there is one.

@@ -4,7 +4,7 @@ use crate::bmc::{self, Purpose};
 use crate::child::Ended;
 use crate::cycle::Supply;
 use crate::evidence::{Done, tell};
-use crate::{expiry, program, slurm, ssh};
+use crate::{expiry, program, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use tiebeam_devices::act::{ANSWER_S, Act, INCOMPLETE, NOT_SENT, Step};
@@ -36,6 +36,15 @@ async fn carry_out() -> Done {
         }
         Step::Cycle { down_s, feeds } => Supply { act: &act, feeds }.cycle(*down_s).await,
         Step::Feed(feeds) => Ok(Supply { act: &act, feeds }.restore().await),
+        Step::Update(update) => {
+            let receipt =
+                bmc::talk(&act.target, &act.logins, Purpose::Update(update)).await?.receipt;
+            tell(serde_json::json!(receipt));
+            Ok(receipt.is_yes() == Some(true))
+        }
+        Step::Maintenance { host, enters } => {
+            vcenter::change(&act.target, &act.logins, host, *enters).await
+        }
         Step::Ssh => reboot(&act).await,
         Step::Program { program, words } => run(&act, program, words).await,
         Step::Slurm { change, node, reason } => slurm::change(*change, node, reason).await,

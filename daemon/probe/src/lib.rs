@@ -19,6 +19,7 @@ mod echo;
 mod evidence;
 pub mod expiry;
 mod limits;
+mod load;
 mod look;
 mod memo;
 mod net;
@@ -29,6 +30,8 @@ mod slurm;
 mod snmp;
 mod ssh;
 mod survey;
+mod vcenter;
+pub mod web;
 
 pub use bmc::PAUSE_AFTER_DENIAL;
 
@@ -41,8 +44,10 @@ pub const ARGUMENT: &str = "device";
 pub const SURVEY: &str = "survey";
 /// The second argument of a probe that does one act.
 pub const ACT: &str = "act";
+/// The second argument of a probe that brings images in.
+pub const LOAD: &str = "load";
 /// The variables that a probe and the programs that it calls get from the daemon.
-pub const INHERITED: [&str; 4] = ["HOME", "PATH", "SLURM_CONF", "SSH_AUTH_SOCK"];
+pub const INHERITED: [&str; 5] = ["HOME", "PATH", "SLURM_CONF", "SSH_AUTH_SOCK", "SSL_CERT_FILE"];
 
 /// Threads that look names up: a resolver that hangs must not use up the machine.
 const LOOK_UPS_MAX: usize = 128;
@@ -62,6 +67,7 @@ pub fn main() -> ExitCode {
     let code = match std::env::args().nth(2).as_deref() {
         Some(SURVEY) => runtime.block_on(serve::serve()),
         Some(ACT) => runtime.block_on(act::main()),
+        Some(LOAD) => runtime.block_on(load::main()),
         _ => {
             eprintln!("tiebeamd: the daemon starts this itself; see `tiebeam devices --help`");
             ExitCode::from(2)

@@ -4,7 +4,7 @@ use crate::bmc::{self, Purpose};
 use crate::look::{self, Look};
 use crate::memo::{Freshness, Memo};
 use crate::scope::Scope;
-use crate::{net, slurm, ssh};
+use crate::{net, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,20 +47,27 @@ impl Scope {
                 let addresses = net::addresses(&target.address.host).await;
                 Finding { addresses, ..Box::pin(self.ask_bmc(target, Purpose::Identify)).await }
             }
+            Question::Firmware(depth) => {
+                Box::pin(self.ask_bmc(target, Purpose::Inventory(depth))).await
+            }
+            Question::Hosts(name) => {
+                let ask = Box::pin(vcenter::ask(target, &self.survey.logins, name.as_deref()));
+                self.in_time(ask).await.unwrap_or_else(|miss| Finding::missed(checks, &miss))
+            }
             Question::Trust => Box::pin(self.trust(target)).await,
             Question::Discover(credentials) => Box::pin(self.discover(target, credentials)).await,
         }
     }
 
     /// What the BMC says; the cell `bmc` tells how the conversation went.
-    async fn ask_bmc(&self, target: &Target, purpose: Purpose) -> Finding {
+    async fn ask_bmc(&self, target: &Target, purpose: Purpose<'_>) -> Finding {
         if target.bmc.is_none() {
             return Finding::default();
         }
         let report = self.in_time(bmc::talk(target, &self.survey.logins, purpose)).await;
         let cells = [(Check::Bmc, report.clone().and(cell::ok()))].into();
-        let bmc::Report { pins, systems, .. } = report.unwrap_or_default();
-        Finding { cells, pins, systems, ..Finding::default() }
+        let bmc::Report { pins, systems, firmware, .. } = report.unwrap_or_default();
+        Finding { cells, pins, systems, firmware, ..Finding::default() }
     }
 
     async fn trust(&self, target: &Target) -> Finding {

@@ -6,6 +6,7 @@
 //! `published` revision; and how they ask it for `records` and `logins`, or tell the cluster
 //! something (`propose`).
 
+pub mod arrears;
 pub mod flight;
 pub mod logins;
 pub mod past;
@@ -72,6 +73,10 @@ pub struct Engine {
     pub host: Host,
     /// The process that looks at devices.
     pub probe: probe::Probe,
+    /// This member's firmware files.
+    pub depot: Arc<tiebeamd_store::depot::Depot>,
+    /// What this master owes and could not do.
+    pub arrears: arrears::Arrears,
     /// What this node saw and the cluster may not know yet.
     pub notices: Arc<Notices>,
     /// Logins.
@@ -101,6 +106,11 @@ pub struct Engine {
 }
 
 impl Engine {
+    /// Pauses a loop; false once the node stops.
+    pub async fn rest(&self, pause: std::time::Duration) -> bool {
+        self.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()
+    }
+
     /// Whether this node is the master and has applied the first entry of its term.
     pub fn is_master(&self) -> bool {
         self.cluster.is_master()

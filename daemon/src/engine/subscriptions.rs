@@ -28,6 +28,8 @@ pub struct Filter {
     kinds: BTreeSet<String>,
     /// The cursor behind which the events begin; `None` for now.
     pub since: Option<(u64, u32)>,
+    /// Whether events name the whole of their job, and a named job stands for its parts too.
+    pub parts: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -45,7 +47,8 @@ impl Filter {
     /// # Errors
     /// An unknown key, or a value that does not fit, by name.
     pub fn read(value: &Value) -> Result<Filter, RpcError> {
-        let mut filter = Filter { jobs: Jobs::Mine, kinds: BTreeSet::new(), since: None };
+        let mut filter =
+            Filter { jobs: Jobs::Mine, kinds: BTreeSet::new(), since: None, parts: false };
         let wrong = |field: &str, must: &str| {
             let text = format!("`{field}` must be {must}");
             RpcError::new(ErrorCode::InvalidArguments, text).field(field)
@@ -66,6 +69,9 @@ impl Filter {
                         wrong("kinds", &format!("a list of {}", KINDS.join(", ")))
                     })?;
                 }
+                "parts" => {
+                    filter.parts = value.as_bool().ok_or_else(|| wrong("parts", "a boolean"))?
+                }
                 "since" if value.is_null() => {}
                 "since" => {
                     let cursor = value.as_str().and_then(parse_cursor);
@@ -75,7 +81,7 @@ impl Filter {
                 other => {
                     let shown: String =
                         other.chars().filter(|c| !c.is_control()).take(64).collect();
-                    return Err(wrong(&shown, "left out: keys are jobs, kinds and since"));
+                    return Err(wrong(&shown, "left out: keys are jobs, kinds, parts and since"));
                 }
             }
         }
@@ -91,7 +97,15 @@ impl Filter {
         match &self.jobs {
             Jobs::All => true,
             Jobs::Mine => owner == user,
-            Jobs::Named(ids) => ids.contains(job),
+            Jobs::Named(ids) => self.parts || ids.contains(job),
+        }
+    }
+
+    /// Whether the filter names no jobs, or one of these. With `parts`, only this looks at the names.
+    pub fn names_any(&self, jobs: &[String]) -> bool {
+        match &self.jobs {
+            Jobs::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
+            _ => true,
         }
     }
 

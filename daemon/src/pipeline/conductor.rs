@@ -111,7 +111,7 @@ async fn run_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {
 async fn plan(engine: &Arc<Engine>, run: &mut Run) -> Plan {
     let (job, view) = (run.job().clone(), run.view().clone());
     let indeterminate = |why: &str| Plan::ended(view.revision, Outcome::Indeterminate, why);
-    let Some(found) = find(&job.record.name) else {
+    let Some(found) = tiebeam_jobs::find_any(&job.record.name) else {
         return indeterminate("this version has no such job any more");
     };
     let (give_up, given_up) = watch::channel(false);
@@ -153,13 +153,6 @@ async fn plan(engine: &Arc<Engine>, run: &mut Run) -> Plan {
             }
         }
     }
-}
-
-/// The job of this name. The method `user_init` starts one that is in no list, and it may have to
-/// wait for a lock like any other.
-fn find(name: &str) -> Option<&'static tiebeam_jobs::Job> {
-    let unlisted = &tiebeam_jobs::USER_INIT;
-    tiebeam_jobs::find(name).or((unlisted.declaration.name == name).then_some(unlisted))
 }
 
 fn fresh_nonce(engine: &Engine) -> String {

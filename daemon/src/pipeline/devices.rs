@@ -43,7 +43,7 @@ pub async fn survey_here(engine: &Engine, mut survey: Survey) -> Surveyed {
 }
 
 /// A secret that cannot be opened becomes empty, and only the cells that need it say so.
-async fn open(engine: &Engine, logins: &mut Logins) {
+pub(super) async fn open(engine: &Engine, logins: &mut Logins) {
     for login in logins.values_mut() {
         wait_for_key(&engine.keys.cluster, &login.secret).await;
         let opened = engine.keys.cluster.open(&login.secret).ok();

@@ -34,6 +34,7 @@ pub async fn run(
     sequence: u64,
     part: Part,
 ) -> Result<Arc<JobRecord>, JobError> {
+    let goes_on = part.bond.goes_on;
     let id = find_or_start(engine, sequence, part).await?;
     let known = parse_job_id(&id).map(|(_, child)| child);
     let child = known.ok_or_else(|| JobError::failed("the part has no id"))?;
@@ -41,7 +42,7 @@ pub async fn run(
     tokio::select! {
         // The board outlives who waits on it.
         _ = &mut end => {}
-        () = asked_to_stop(engine, sequence) => {
+        () = asked_to_stop(engine, sequence) => if !goes_on {
             tokio::select! {
                 () = cancel(engine, sequence, child) => drop(end.await),
                 _ = &mut end => {}
@@ -49,7 +50,7 @@ pub async fn run(
         }
     }
     match engine.job(&id) {
-        Ok(Some((record, true))) => Ok(record),
+        Ok(Some((record, has_ended))) if has_ended || goes_on => Ok(record),
         _ => Err(JobError::Indeterminate(format!("how {id} ended is not known here"))),
     }
 }
@@ -99,7 +100,7 @@ async fn start(engine: &Arc<Engine>, sequence: u64, part: Part) -> Result<String
         return Ok(begun.record.job.to_string());
     }
     let whole = whole.record.clone();
-    let found = tiebeam_jobs::find(part.job);
+    let found = tiebeam_jobs::find_any(part.job);
     let job = found.ok_or_else(|| JobError::failed("this version has no such job any more"))?;
     let of = format!("part of {}", whole.job);
     let kwargs = Kwargs {
@@ -113,10 +114,13 @@ async fn start(engine: &Arc<Engine>, sequence: u64, part: Part) -> Result<String
         if let Some(why) = reason_to_stop(engine, sequence) {
             return Err(why);
         }
-        let started = submit::start_part(engine, &whole, job, kwargs.clone()).await;
+        let started = submit::start_part(engine, &whole, job, kwargs.clone(), &part.bond).await;
         match started {
             Ok(started) => return Ok(started.id),
-            Err(error) if error.code == ErrorCode::Forbidden && job.declaration.scope.is_some() => {
+            Err(error)
+                if error.code == ErrorCode::Forbidden
+                    && (job.declaration.scope.is_some() || job.declaration.is_patient) =>
+            {
                 return Err(JobError::Declined(error.message));
             }
             Err(error) if !is_passing(&error) => return Err(JobError::Failed(error.message)),
@@ -130,7 +134,7 @@ async fn start(engine: &Arc<Engine>, sequence: u64, part: Part) -> Result<String
 }
 
 /// Whether the same start may do better in a moment.
-fn is_passing(error: &RpcError) -> bool {
+pub(super) fn is_passing(error: &RpcError) -> bool {
     matches!(error.code, ErrorCode::NoMaster | ErrorCode::TooBusy | ErrorCode::OutcomeUnknown)
 }
 

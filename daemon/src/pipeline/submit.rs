@@ -18,6 +18,7 @@ use tiebeam_core::proposal::{Body, Submission};
 use tiebeam_executor::faults::Sound;
 pub use tiebeam_executor::submit::Started;
 use tiebeam_executor::submit::{self, Again, Answered, Attempts, Caller, Declined};
+use tiebeam_jobs::world::Bond;
 use tiebeam_jobs::{Job, reserved};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
@@ -86,12 +87,36 @@ pub async fn start_part(
     whole: &JobRecord,
     job: &'static Job,
     kwargs: Kwargs,
+    bond: &Bond,
 ) -> Result<Started, RpcError> {
     let source = format!("job {}", whole.job);
     let (protocol, peer) = ("internal".to_owned(), whole.request.peer.clone());
     let facts = RequestFacts { protocol, peer, ..RequestFacts::default() };
-    let asker = Asker { user: whole.user.to_string(), source, facts: Arc::new(facts) };
+    let asker =
+        Asker { user: whole.user.to_string(), source, facts: Arc::new(facts), bond: bond.clone() };
     start_admitted(engine, admit(engine, &asker, job, kwargs)?).await
+}
+
+/// Starts a job that the master owes. Its user is root, whom nobody can delete.
+///
+/// # Errors
+/// As for a call.
+pub async fn start_owed(
+    engine: &Arc<Engine>,
+    name: &str,
+    params: Params,
+    reason: &str,
+) -> Result<Started, RpcError> {
+    let facts =
+        Arc::new(RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() });
+    let asker = Asker {
+        user: "root".to_owned(),
+        source: "master".to_owned(),
+        facts,
+        bond: Bond::default(),
+    };
+    let kwargs = Kwargs { params, reason: Some(reason.to_owned()), ..Kwargs::default() };
+    start_admitted(engine, admit(engine, &asker, find_job(engine, name)?, kwargs)?).await
 }
 
 async fn start_admitted(engine: &Arc<Engine>, admitted: Admitted) -> Result<Started, RpcError> {
@@ -151,13 +176,19 @@ struct Asker {
     user: String,
     source: String,
     facts: Arc<RequestFacts>,
+    bond: Bond,
 }
 
 impl Asker {
     fn of(call: &Call) -> Result<Asker, RpcError> {
         let caller = call.caller.as_ref().map(|caller| caller.user.clone());
         let user = caller.ok_or_else(|| RpcError::new(ErrorCode::Forbidden, "log in first"))?;
-        Ok(Asker { user, source: source_text(call.source), facts: call.facts.clone() })
+        Ok(Asker {
+            user,
+            source: source_text(call.source),
+            facts: call.facts.clone(),
+            bond: Bond::default(),
+        })
     }
 }
 
@@ -183,7 +214,14 @@ fn admit(
         engine.keys.cluster.digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))
     };
     let needs = |declaration: &Declaration, params: &Params| {
-        tiebeam_jobs::needs_of(&state, principal(engine, &user), declaration, params)
+        let mut needs =
+            tiebeam_jobs::needs_of(&state, principal(engine, &user), declaration, params);
+        let Bond { permits, paid, .. } = &asker.bond;
+        if !permits.is_empty() || paid.is_some() {
+            let scope = needs.scope.get_or_insert_default();
+            (scope.permits, scope.paid) = (permits.clone(), *paid);
+        }
+        needs
     };
     let others = (needs, digest, Sound);
     let checked = submit::admit(&state, declaration, caller, kwargs, others);

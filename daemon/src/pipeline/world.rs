@@ -22,6 +22,7 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::proposal::{Acquire, Body};
 use tiebeam_core::{Path, State, Tree, diff};
 use tiebeam_devices::cell::Fault;
+use tiebeam_devices::firmware::depot::Errand;
 use tiebeam_devices::order::{Survey, Surveyed};
 use tiebeam_executor::command::{recorded, unasked};
 use tiebeam_jobs::JobError;
@@ -29,10 +30,10 @@ use tiebeam_jobs::world::{
     CertificateOffer, CheckedCertificate, CommandWish, DebugFound, DebugWish, DerivedSecret, Part,
     SealedSecret, World,
 };
-use tiebeam_proto::record::{CommandRecord, JobRecord, Mode};
+use tiebeam_proto::canonical;
+use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
-use tiebeam_proto::{Kind, canonical};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinError;
 
@@ -82,8 +83,7 @@ impl JobWorld {
     /// The job, if it may have commands and parts. A dry run of an act certainly does nothing,
     /// whatever its function asks for.
     fn acting(&self) -> Result<LiveJob, JobError> {
-        let record = self.own_job().map(|job| job.record.clone());
-        if record.is_some_and(|record| record.mode == Mode::DryRun && record.kind == Kind::Act) {
+        if self.own_job().is_some_and(|job| job.record.is_preview()) {
             return Err(JobError::failed("a dry run has no commands and no parts"));
         }
         let none = || JobError::failed("a job that is done in one entry has no commands or parts");
@@ -316,6 +316,25 @@ impl World for JobWorld {
         });
         let stopped = || Err(Fault::Late.because("the look was stopped"));
         Box::pin(async move { look.await.flatten().unwrap_or_else(stopped) })
+    }
+
+    fn errand(&self, node: u32, errand: Errand) -> BoxFuture<'static, Result<Value, String>> {
+        let engine = self.engine.clone();
+        let done =
+            self.unless_stopped(async move { super::errand::run(&engine, node, errand).await });
+        Box::pin(async move { done.await.ok_or("the job was stopped")? })
+    }
+
+    fn record_of(&self, job: &str) -> Option<Arc<JobRecord>> {
+        Some(self.engine.job(job).ok()??.0)
+    }
+
+    fn progress_of(&self, job: &str) -> Option<String> {
+        Some(self.engine.metrics.progress.of(job)?.1)
+    }
+
+    fn arrear(&self, kind: &str, subject: &str) -> Option<String> {
+        self.engine.arrears.of(kind).remove(subject)
     }
 
     fn unasked(&self, asked: &BTreeSet<String>) -> Option<String> {

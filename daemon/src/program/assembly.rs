@@ -155,6 +155,8 @@ impl Own {
         let inbox = Box::new(replica.inbox());
         let engine = Arc::new(Engine {
             space: Arc::new(crate::home::space::Space::new(&data)),
+            depot: Arc::new(tiebeamd_store::depot::Depot::new(&data)),
+            arrears: Default::default(),
             probe: crate::engine::probe::Probe::new(host.own_program().to_owned(), &data),
             data,
             settings: ArcSwap::from_pointee(settings),

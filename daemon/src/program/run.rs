@@ -117,6 +117,11 @@ async fn serve(
     // Who sees that this node is ready may send one at once.
     let signals = Signals::follow()?;
     let settings = engine.settings.load_full();
+    if let Some(address) = settings.images.listen {
+        let listener =
+            TcpListener::bind(address).await.map_err(|error| NodeError::Listen(address, error))?;
+        tokio::spawn(crate::service::images::serve(engine.clone(), listener));
+    }
     let listening = listen(&engine.data, &settings, &engine.tls, &front).await?;
     tell_of_the_start(&engine);
     spawn_tasks(&engine, &parts.raft);
@@ -351,6 +356,8 @@ fn spawn_tasks(engine: &Arc<Engine>, raft: &Sender<ToRaft>) {
     tokio::spawn(events::watch(engine.clone()));
     tokio::spawn(measure_space(engine.clone()));
     tokio::spawn(retention::watch(engine.clone()));
+    tokio::spawn(crate::upkeep::images::tend(engine.clone()));
+    tokio::spawn(crate::pipeline::owed::settle(engine.clone()));
 }
 
 async fn measure_space(engine: Arc<Engine>) {

@@ -13,6 +13,7 @@ use crate::service::forward::Forwarded;
 use crate::service::forward::answer_text;
 use crate::state::counters::Missing;
 use crate::state::raft::ToRaft;
+use crate::upkeep::images;
 use crate::upkeep::outputs::spread;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -134,6 +135,8 @@ async fn answer(engine: Arc<Engine>, from: PeerId, request: Request<Incoming>) -
         (&Method::GET, ["debug", from, to]) => debug(&engine, from, to).await,
         (&Method::POST, ["output"]) => output(&engine, &body).await,
         (&Method::POST, ["survey"]) => survey(&engine, from, &body).await,
+        (&Method::POST, ["errand"]) => errand(&engine, from, &body).await,
+        (&Method::GET, ["image", digest, at]) => image(&engine, digest, at).await,
         (&Method::GET, ["time-left", job, key]) => time_left(&engine, job, key).await,
         (&Method::GET, ["ca-key"]) => ca_key(&engine, from),
         (&Method::GET, ["cluster-key", number]) => cluster_key(&engine, from, number),
@@ -416,6 +419,27 @@ fn certificate(engine: &Engine, from: PeerId, body: &[u8]) -> PeerAnswer {
             tracing::warn!(node = from.node, why, "no certificate for a member");
             plain(StatusCode::CONFLICT, why)
         }
+    }
+}
+
+async fn errand(engine: &Engine, from: PeerId, body: &[u8]) -> PeerAnswer {
+    let errand = serde_json::from_slice(body).ok().filter(|_| engine.cluster.follows(from.raft_id));
+    let Some(errand) = errand else {
+        return refuse(StatusCode::FORBIDDEN, "this is no errand of the master");
+    };
+    plain(
+        StatusCode::OK,
+        serde_json::json!(crate::pipeline::errand::here(engine, errand).await).to_string(),
+    )
+}
+
+async fn image(engine: &Engine, digest: &str, at: &str) -> PeerAnswer {
+    let (digest, at) = (digest.to_owned(), at.parse().unwrap_or(u64::MAX));
+    match images::with_depot(engine, move |depot| depot.piece(&digest, at, images::PIECE_BYTES))
+        .await
+    {
+        Ok(piece) => plain(StatusCode::OK, piece),
+        Err(_) => refuse(StatusCode::NOT_FOUND, "that image is not here"),
     }
 }
 

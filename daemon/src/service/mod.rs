@@ -7,6 +7,7 @@
 pub mod alone;
 pub mod clients;
 pub mod forward;
+pub mod images;
 pub mod joining;
 pub mod members;
 pub mod methods;

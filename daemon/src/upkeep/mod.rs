@@ -6,6 +6,7 @@
 pub mod certificates;
 pub mod events;
 pub mod health;
+pub mod images;
 pub mod members;
 pub mod notices;
 mod office;

@@ -6,6 +6,7 @@
 
 pub mod blobs;
 pub mod crash;
+pub mod depot;
 pub mod durable;
 pub mod history;
 pub mod jobfile;

@@ -181,6 +181,7 @@ impl Seen {
             _ => false,
         };
         self.scheduling.locks.contains(&format!("write acts/{device}"))
+            || self.scheduling.locks.contains(&format!("write firmware/devices/{device}"))
             || self.change.iter().any(changes)
     }
 

@@ -50,6 +50,7 @@ class StartOptions(TypedDict, total=False):
     reason: str
     """Why this is done; kept in the record."""
     not_before: str
+    start_within_s: float
     """RFC 3339 time until which the job waits."""
     deadline_s: float
     """The cluster stops the job if it has not finished in this time."""

@@ -1,7 +1,7 @@
 //! Acts on devices: the use of a permit, expiry, a lock taken on the way, the last acts.
 
 use super::Entry;
-use crate::act::{ADVICE_KEY, EXPIRED, EXPIRY_MARGIN_US, KEPT_MAX, PastAct};
+use crate::act::{ADVICE_KEY, EXPIRED, KEPT_MAX, PastAct};
 use crate::effect::Answer;
 use crate::job::Job;
 use crate::proposal::{Acquire, Expire};
@@ -16,7 +16,9 @@ impl State {
     pub(super) fn begin_act(&mut self, sequence: u64) -> Result<(), Denied> {
         let job = self.jobs[&sequence].clone();
         let rule = self.may(&job.record.user, &job.needs)?;
-        if let Rule::Permit(id) = rule {
+        if let Rule::Permit(id) = rule
+            && job.needs.scope.as_ref().is_none_or(|scope| scope.paid.is_none())
+        {
             self.permits.spend(id);
         }
         self.running_job(sequence).expect("the job runs").record_mut().right = Some(rule.word());
@@ -26,10 +28,9 @@ impl State {
     pub(super) fn apply_expire(&mut self, entry: &mut Entry, expire: &Expire) -> Answer {
         let clock_us = self.clock_us;
         let Some(job) = self.running_job(expire.job) else { return Answer::Done };
-        let due = job.unsettled_requests().find(|(_, command)| {
-            command.key == expire.key
-                && command.deadline_us.saturating_add(EXPIRY_MARGIN_US) <= clock_us
-        });
+        let due = job
+            .unsettled_requests()
+            .find(|(_, command)| command.key == expire.key && command.expiry_us() <= clock_us);
         let Some((at, node)) = due.map(|(at, command)| (at, command.node)) else {
             return Answer::Done;
         };
@@ -105,7 +106,7 @@ mod tests {
 
     fn begin(state: &mut State, device: &str, restarts: bool) -> u64 {
         let aim = Some(Aim { device: device.into(), restarts, ..Aim::default() });
-        let scope = Some(Box::new(Scope { permits: vec![1], aim }));
+        let scope = Some(Box::new(Scope { permits: vec![1], aim, paid: None }));
         let needs = Arc::new(Needs { scope, ..Needs::default() });
         let call =
             Submission { needs, locks: [act::lock(device)].into(), ..fixture::submission(state) };

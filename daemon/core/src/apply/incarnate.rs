@@ -180,7 +180,7 @@ impl State {
         if new.cause == Cause::Recovered {
             return;
         }
-        for sequence in self.waiting.clone() {
+        for sequence in self.waiting.clone().union(self.deferred.clone()) {
             let mut job = self.take_waiting(sequence);
             job.advance(Move::Refuse, time).expect("a waiting job can be refused");
             let why = "it waited when the backup was made that was restored now";
@@ -206,6 +206,7 @@ impl State {
         parameters.insert("incarnation".into(), json!(self.cluster.incarnation + 1));
         parameters.insert("node".into(), json!(new.node));
         let submission = Submission {
+            start: None,
             name: new.cause.job().into(),
             kind: Kind::Modify,
             user: "root".into(),

@@ -141,6 +141,8 @@ impl State {
             Body::Told(told) => self.apply_told(entry, told),
             Body::Expire(expire) => self.apply_expire(entry, expire),
             Body::Acquire(acquire) => self.apply_acquire(acquire),
+            Body::Enqueue(enqueue) => self.apply_enqueue(entry, enqueue),
+            Body::Fed(fed) => self.apply_fed(fed),
         }
     }
 

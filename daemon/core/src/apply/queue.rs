@@ -1,10 +1,10 @@
 //! The long path's beginning: submit, schedule, cancel.
 
 use super::Entry;
-use crate::act::Aim;
 use crate::effect::Answer;
 use crate::job::Job;
 use crate::proposal::{Cancel, Schedule, Submission};
+use crate::start::Enqueue;
 use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -21,22 +21,65 @@ impl State {
             Ok(right) => job.record_mut().right = right,
             Err(denied) => return self.decline(entry, job, denied, entry.header.wall),
         }
-        let taken = |aim: &Aim| Some(format!("{}: {}", aim.device, self.taken(&aim.device)?));
-        if let Some(why) = job.aim().filter(|_| self.has_conflict(&job.locks)).and_then(taken) {
+        let is_deferred = job.start.is_some_and(|start| start.not_before.is_some());
+        if !is_deferred && let Some(why) = self.in_the_way(&job) {
             return self.decline(entry, job, why, entry.header.wall);
         }
         let id = job.record.job.to_string();
         entry.stage(&job.record, Stage::Submitted, submission.submitted);
+        if is_deferred {
+            self.deferred.insert(job.sequence);
+            self.jobs.insert(job.sequence, Arc::new(job));
+        } else {
+            self.queue(entry, job, 0);
+        }
+        Answer::Job { id, record: None }
+    }
+
+    /// Why an act is declined, where any other job would wait.
+    fn in_the_way(&self, job: &Job) -> Option<String> {
+        let aim = job.aim().filter(|_| !job.is_patient() && self.has_conflict(&job.locks))?;
+        let has_firmware = self.feature_level >= crate::level::FIRMWARE;
+        let neighbour = has_firmware.then(|| "a firmware update has its BMC".to_owned());
+        Some(format!("{}: {}", aim.device, self.taken(&aim.device).or(neighbour)?))
+    }
+
+    fn queue(&mut self, entry: &mut Entry, mut job: Job, late_us: u64) {
+        if let Some(start) = job.start {
+            job.deadline_us = self.clock_us.saturating_add(start.within_us.saturating_sub(late_us));
+        }
         self.waiting.insert(job.sequence);
         self.locks_waiting.take(&job.locks);
         self.jobs.insert(job.sequence, Arc::new(job));
         entry.due();
-        Answer::Job { id, record: None }
+    }
+
+    pub(super) fn apply_enqueue(&mut self, entry: &mut Entry, enqueue: &Enqueue) -> Answer {
+        let (Enqueue { job, late_us }, time) = (*enqueue, entry.header.wall);
+        if !self.deferred.contains(&job) {
+            return Answer::Done;
+        }
+        if self.jobs[&job].start.is_some_and(|start| late_us > start.within_us) {
+            return self
+                .apply_cancel(entry, &Cancel { job, user: String::new(), time, late: true });
+        }
+        let job = self.take_waiting(job);
+        if let Some(why) = self.in_the_way(&job) {
+            return self.decline(entry, job, why, time);
+        }
+        self.queue(entry, job, late_us);
+        Answer::Done
     }
 
     pub(super) fn apply_schedule(&mut self, entry: &mut Entry, schedule: &Schedule) -> Answer {
         if !self.waiting.contains(&schedule.job) || !self.may_start(schedule.job) {
             return Answer::Done;
+        }
+        let job = &self.jobs[&schedule.job];
+        if job.start.is_some() && job.deadline_us < self.clock_us {
+            let Schedule { job, time } = *schedule;
+            return self
+                .apply_cancel(entry, &Cancel { job, user: String::new(), time, late: true });
         }
         let mut job = self.take_waiting(schedule.job);
         let allowed = self.may(&job.record.user, &job.needs).map(|rule| self.right(rule));
@@ -48,6 +91,9 @@ impl State {
             }
         };
         job.record_mut().right = right;
+        if let Some(start) = job.start {
+            job.deadline_us = self.clock_us.saturating_add(start.lasts_us);
+        }
         job.advance(Move::Accept, schedule.time).expect("a waiting job can be accepted");
         job.record_mut().scheduling.base_revision = self.revision;
         job.record_mut().scheduling.waited_us = self.clock_us.saturating_sub(job.submitted_us);
@@ -60,20 +106,25 @@ impl State {
         Answer::Done
     }
 
-    /// Takes a waiting job out of the queue.
+    /// Takes a job out that waits for its locks or its time.
     pub(super) fn take_waiting(&mut self, sequence: u64) -> Job {
-        self.waiting.remove(&sequence).expect("the job waits");
         let job = self.jobs.remove(&sequence).expect("a waiting job is live");
         let job = Arc::unwrap_or_clone(job);
-        self.locks_waiting.release(&job.locks);
+        if self.deferred.remove(&sequence).is_none() {
+            self.waiting.remove(&sequence).expect("the job waits");
+            self.locks_waiting.release(&job.locks);
+        }
         job
     }
 
     pub(super) fn apply_cancel(&mut self, entry: &mut Entry, cancel: &Cancel) -> Answer {
-        if self.waiting.contains(&cancel.job) {
+        if self.waiting.contains(&cancel.job) || self.deferred.contains(&cancel.job) {
             let mut job = self.take_waiting(cancel.job);
             job.advance(Move::Refuse, cancel.time).expect("a waiting job can be refused");
             let (outcome, why) = match cancel.late {
+                true if job.record.scheduling.not_before.is_some() => {
+                    (Outcome::Timeout, "it could not begin within start_within_s".to_owned())
+                }
                 true => (Outcome::Timeout, "the job's deadline passed while it waited".to_owned()),
                 false => {
                     (Outcome::Cancelled, format!("cancelled by {} before it began", cancel.user))

@@ -144,6 +144,7 @@ async fn check_steps(run: &Run, nodes: &[u32], force: bool) -> Result<(), JobErr
 async fn remove_part(run: &Run, node: u32, force: bool) -> End {
     let params = json!({"nid": [node.to_string()], "force": force});
     let part = Part {
+        bond: Default::default(),
         job: "node_remove",
         params: params.as_object().cloned().unwrap_or_else(Map::new),
         key: format!("remove-n{node}"),

@@ -31,6 +31,9 @@ pub(crate) fn only_app(params: &Params) -> Result<(), RpcError> {
         "nodes" => "the jobs of the group cluster",
         "schemas" => "config_schema_set",
         section if schema::DEVICE_SECTIONS.contains(&section) => "the jobs of the group devices",
+        "firmware" | "vcenters" => "the jobs of the group firmware",
+        "remote_volumes" => "remote_volume_add",
+        "feeds" => "feed_set",
         _ => "a path below app",
     };
     Err(RpcError::new(ErrorCode::Forbidden, "only paths below `app` can be changed by this job")

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_core::schema::DEVICE_SECTIONS;
+use tiebeam_core::schema::{DEVICE_SECTIONS, SITE_SECTIONS};
 use tiebeam_core::{Path, State};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -63,6 +63,9 @@ fn check(params: &Params) -> Result<(), RpcError> {
             let error = invalid("path", "devices and what they use are not rolled back");
             Err(error.hint("device_import takes the `devices` of an older revision as yaml"))
         }
+        (section, _) if SITE_SECTIONS.contains(&section) => {
+            Err(invalid("path", format!("{section} is not rolled back; use its own jobs")))
+        }
         ("ssl", Some(name)) if restore::CERTIFICATE.contains(&&**name) => {
             let error = invalid("path", "a certificate is rolled back with all of `ssl`");
             Err(error.hint("use cert_update to put another certificate in place"))
@@ -97,7 +100,11 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
         rollback::section(&run, &at, then.value(&at).as_ref(), &mut left_out)?;
     }
     if wanted.is_root() {
-        for section in ["cluster", "nodes"].iter().chain(&DEVICE_SECTIONS).map(|name| path(&[name]))
+        for section in ["cluster", "nodes"]
+            .iter()
+            .chain(&DEVICE_SECTIONS)
+            .chain(&SITE_SECTIONS)
+            .map(|name| path(&[name]))
         {
             if run.state().config.value(&section) != then.value(&section) {
                 left_out.push(format!("{section}: is not rolled back"));

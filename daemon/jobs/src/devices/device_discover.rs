@@ -1,13 +1,14 @@
 //! `device_discover`: finds Redfish BMCs among addresses.
 
 use super::tally::Tally;
-use super::{given, survey};
+use super::{given, register, survey};
 use crate::error::within;
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::lock::Lock;
 use tiebeam_core::{State, level};
 use tiebeam_devices::address::{self, Address};
 use tiebeam_devices::check::Check;
@@ -27,7 +28,7 @@ pub(crate) static JOB: Job = Job {
         group: "devices",
         summary: "Find Redfish BMCs among addresses",
         description: "Sends passwords only where Redfish answers over TLS, and none to a \
-                      pinned BMC whose key has changed. Registers nothing. Returns host lists \
+                      pinned BMC whose key has changed. Returns host lists \
                       `{found, refused, changed, silent, failed, why, summary}`, and `systems` \
                       with a row for each computer.",
         params: &[
@@ -37,6 +38,9 @@ pub(crate) static JOB: Job = Job {
                 "10.2.0.0/24, 10.2.0.[1-40], names; 4096 at most",
             ),
             Param::must("credentials", Type::Lines, "up to three, in the order to try"),
+            Param::may("add", Type::Bool, "register the new machines, with their pins; false"),
+            Param::may("profile", Type::Line, "the profile of what is added"),
+            Param::may("names", Type::Line, "their names, with {ip} or {serial}; bmc-{ip}"),
             Param::may("port", Type::Int, "for addresses that name none; 443"),
             Param::may("at_once", Type::Int, "addresses at a time; 20"),
             Param::may("via", Type::Nodes, "the members that reach the network; the master"),
@@ -66,11 +70,35 @@ fn check(state: &State, params: &Params) -> Result<(), RpcError> {
     if !(1..=CREDENTIALS_MAX).contains(&names.len()) {
         return Err(RpcError::invalid("credentials", "name one to three: BMCs lock accounts"));
     }
-    let stored = Registry::of(&state.config).credentials;
+    let Registry { credentials: stored, profiles, .. } = Registry::of(&state.config);
+    params
+        .get("profile")
+        .map(|_| find(&profiles, ("profile", "profile"), given::text(params, "profile")))
+        .transpose()?;
+    match (
+        given::flag(params, "add"),
+        ["profile", "names"].into_iter().find(|key| params.contains_key(*key)),
+    ) {
+        (true, _) if state.feature_level < level::FIRMWARE => {
+            return Err(RpcError::not_in_this_version("add"));
+        }
+        (false, Some(key)) => return Err(RpcError::invalid(key, "give `add: true`, too")),
+        _ => {}
+    }
     names.iter().try_for_each(|name| find(&stored, ("credentials", "credential"), name).map(drop))
 }
 
 async fn device_discover(run: Run) -> Result<Value, JobError> {
+    if !run.flag("add", false) {
+        return sweep(run).await;
+    }
+    // If the registry changes meanwhile, the function runs again, and sends no password again.
+    let mut output = run.decided("found", sweep(run.clone())).await?;
+    run.acquire(Lock::write("devices")).await?;
+    register::add(&run, &mut output).and(Ok(output))
+}
+
+async fn sweep(run: Run) -> Result<Value, JobError> {
     let registry = Registry::of(&run.state().config);
     let devices = registered(&run, &registry).await?;
     let (addresses, credentials) = (addresses(run.params())?, run.texts("credentials"));

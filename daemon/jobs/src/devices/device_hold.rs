@@ -8,7 +8,8 @@ use tiebeam_core::declaration::{Declaration, Param, Type};
 use tiebeam_core::level;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_devices::entry::{Device, Hold};
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::hold::Hold;
 use tiebeam_devices::registry::Registry;
 use tiebeam_proto::RpcError;
 
@@ -39,11 +40,12 @@ pub(crate) static JOB: Job = Job {
 async fn device_hold(run: Run) -> Result<Value, JobError> {
     run.revision_at(&path(&["devices"]));
     let why = given::text(run.params(), "why").trim().to_owned();
-    let (hold, mut tally) = (Hold { by: run.caller().to_owned(), why }, Tally::default());
+    let (hold, mut tally) =
+        (Hold { by: run.caller().to_owned(), why, ..Hold::default() }, Tally::default());
     for Device { entry, target } in
         given::devices(&Registry::of(&run.state().config), run.params())?
     {
-        if let Some(other) = entry.held.filter(|other| other.by != hold.by) {
+        if let Some(other) = entry.held.filter(|other| !other.admits(&hold.by, None)) {
             let name = target.name;
             return Err(JobError::Declined(format!("{name} is {other}; see device_release")));
         }

@@ -32,6 +32,9 @@ async fn device_release(run: Run) -> Result<Value, JobError> {
     let mut tally = Tally::default();
     for device in given::devices(&Registry::of(&run.state().config), run.params())? {
         let name = &device.target.name;
+        if let Some(hold) = device.entry.held.as_ref().filter(|hold| hold.job.is_some()) {
+            return Err(JobError::Declined(format!("{name} is {hold}; device_return ends that")));
+        }
         if device.entry.held.is_some() {
             run.remove(&path(&["devices", name, "held"]))?;
         }

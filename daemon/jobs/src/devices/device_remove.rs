@@ -25,6 +25,10 @@ pub(crate) static JOB: Job = Job {
 
 fn remove(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
     let names = Selector::new(&registry.devices).choose(&given::selectors(params))?;
+    if let Some(name) = names.iter().find(|name| registry.devices[*name]["held"]["job"].is_string())
+    {
+        return Err(RpcError::invalid("devices", format!("a job holds {name}; see device_return")));
+    }
     registry.devices.retain(|name, _| !names.contains(name));
     Ok(Edited::of(names))
 }

@@ -43,6 +43,17 @@ fn edited(state: &State, params: &Params, edit: Edit) -> Result<(Registry, Edite
     let mut registry = Registry::of(&state.config);
     let edited = edit(&mut registry, params)?;
     registry.check()?;
+    // A master of an older version could not read an entry with these fields.
+    let mut entries = registry.devices.values().chain(registry.profiles.values());
+    let new = |entry: &Value| {
+        ["host", "look_s", "repin"].into_iter().find(|field| entry.get(field).is_some())
+    };
+    if state.feature_level < level::FIRMWARE
+        && let Some(field) = entries.find_map(new)
+    {
+        return Err(RpcError::not_in_this_version(field));
+    }
+
     Ok((registry, edited))
 }
 

@@ -50,7 +50,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(permit_issue(run)),
 };
 
-const MAY: &str = "device_status, device_reboot, device_power[/TO], device_run[/PROGRAM]";
+const MAY: &str =
+    "device_status, device_reboot, device_power[/TO], device_run[/PROGRAM], firmware_update";
 
 fn read(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit, RpcError> {
     let number = |name: &str| params.get(name).and_then(Value::as_u64);
@@ -70,7 +71,7 @@ fn read(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit,
     let is_known = |may: &String| match may.split_once('/') {
         Some(("device_power", to)) => Verb::of_power(to).is_some(),
         Some(("device_run", program)) => registry.task("may", program).is_ok(),
-        _ => crate::find(may).is_some_and(|job| job.declaration.scope.is_some()),
+        _ => MAY.split([',', '[']).any(|job| job.trim() == may) && crate::find(may).is_some(),
     };
     if permit.may.is_empty() || !permit.may.iter().all(is_known) {
         return Err(RpcError::invalid("may", format!("give some of {MAY}")));

@@ -60,5 +60,5 @@ pub(super) fn visible(state: &State, caller: Principal<'_>) -> Registry {
 /// Every permit allows a look; the job then shows only the [`visible`] devices.
 pub(super) fn scope_of_look(state: &State, caller: Principal<'_>, _: &Params) -> Scope {
     let permits = state.permits_of(caller.user, caller.clock_us).map(|(id, _)| *id).collect();
-    Scope { permits, aim: None }
+    Scope { permits, ..Scope::default() }
 }

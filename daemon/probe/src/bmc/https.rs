@@ -63,6 +63,11 @@ fn header<'a>(answer: &'a Response<Value>, name: &str) -> Option<&'a str> {
     answer.headers().get(name)?.to_str().ok()
 }
 
+/// The path that an answer points to.
+pub fn location(answer: &Response<Value>) -> Option<String> {
+    path_of(header(answer, LOCATION.as_str())?)
+}
+
 impl Link {
     async fn adopt(&mut self, peer: tls::Peer) -> Result<(), Miss> {
         if peer.key != self.key {
@@ -214,7 +219,9 @@ impl<'a> Client<'a> {
                 Err(Fault::Refused.because("the BMC's user may not read this"))
             }
             StatusCode::NOT_FOUND => Ok(Value::Null),
-            StatusCode::OK if answer.body().is_object() => Ok(answer.into_body()),
+            StatusCode::OK | StatusCode::ACCEPTED if answer.body().is_object() => {
+                Ok(answer.into_body())
+            }
             status => Err(Fault::Failed.because(format!("the BMC answers {status}, no resource"))),
         }
     }
@@ -222,6 +229,31 @@ impl<'a> Client<'a> {
     /// Sends an action once, after a [`Client::get`] has logged in.
     pub async fn post(&mut self, path: &str, body: &Value) -> Result<Response<Value>, Miss> {
         self.link.send(Method::POST, path, body).await
+    }
+
+    /// The same with any method, and with more time.
+    pub async fn act(
+        &mut self,
+        (method, path): (Method, &str),
+        body: &Value,
+        limit: Duration,
+    ) -> Result<Response<Value>, Miss> {
+        self.link.limit = self.link.limit.max(limit);
+        self.link.send(method, path, body).await
+    }
+
+    /// Reads a task, after a [`Client::get`] has logged in. A task's monitor may tell by its status
+    /// alone that the task runs, and a forgotten task gets all kinds of errors.
+    pub async fn get_task(&mut self, path: &str) -> Result<Value, Miss> {
+        let answer = self.link.follow(path).await?;
+        match answer.status() {
+            StatusCode::UNAUTHORIZED => Err(self.deny()),
+            StatusCode::SERVICE_UNAVAILABLE => Err(Fault::Failed.because("the BMC is busy")),
+            StatusCode::ACCEPTED if answer.body()["TaskState"].is_null() => {
+                Ok(json!({"TaskState": "Running"}))
+            }
+            _ => Ok(answer.into_body()),
+        }
     }
 
     /// Deletes the session, if there is one.

@@ -65,6 +65,7 @@ pub async fn talk(mut conversation: Conversation<'_>) -> Result<Report, Miss> {
         pins: Pins { cipher: Some(cipher), ..Pins::default() },
         systems: vec![system],
         sent,
+        ..Report::default()
     })
 }
 

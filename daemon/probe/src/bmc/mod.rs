@@ -1,9 +1,11 @@
 //! Conversations with BMCs: one at a time with each, and no login that was denied a moment ago.
 
 mod https;
+mod inventory;
 mod ipmi;
 mod redfish;
-mod tls;
+pub mod tls;
+mod update;
 
 use crate::limits::with_socket;
 use crate::memo::lock;
@@ -12,9 +14,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tiebeam_devices::act::Power;
+use tiebeam_devices::act::{Power, Receipt, Update};
 use tiebeam_devices::cell::{self, Cell, Fault, Miss};
 use tiebeam_devices::entry::{Bmc, Pins, Protocol, Target};
+use tiebeam_devices::firmware::inventory::{Depth, Inventory};
 use tiebeam_devices::order::{Login, Logins, System};
 
 /// BMCs lock accounts and addresses after a few wrong passwords.
@@ -57,7 +60,7 @@ pub fn denial() -> Miss {
 
 /// What a conversation is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum Purpose<'a> {
     /// Power and health, as cheaply as possible.
     Glance,
     /// The same, and certainly which machine it is.
@@ -68,6 +71,10 @@ pub enum Purpose {
     Discover,
     /// One request to the right machine, if so many seconds of the act are left.
     Switch { to: Power, needed_s: u64 },
+    /// The machine and its firmware.
+    Inventory(&'a Depth),
+    /// One request of a firmware update, to the right machine.
+    Update(&'a Update),
 }
 
 /// What a conversation brought.
@@ -79,6 +86,10 @@ pub struct Report {
     pub systems: Vec<System>,
     /// The request that was sent, and what became of it. Only a later look tells its effect.
     pub sent: String,
+    /// For [`Purpose::Inventory`].
+    pub firmware: Option<Inventory>,
+    /// For [`Purpose::Update`].
+    pub receipt: Receipt,
 }
 
 /// What both protocols need to know.
@@ -88,7 +99,7 @@ struct Conversation<'a> {
     address: SocketAddr,
     login: &'a Login,
     memory: &'a mut Memory,
-    purpose: Purpose,
+    purpose: Purpose<'a>,
 }
 
 impl Conversation<'_> {
@@ -103,7 +114,8 @@ impl Conversation<'_> {
     }
 }
 
-async fn locate(bmc: &Bmc) -> Result<SocketAddr, Miss> {
+/// The address to connect to.
+pub async fn locate(bmc: &Bmc) -> Result<SocketAddr, Miss> {
     net::resolve(&bmc.address.host, bmc.address.port.unwrap_or(bmc.kind.port())).await
 }
 
@@ -119,7 +131,7 @@ pub async fn is_there(bmc: &Bmc) -> Cell {
 }
 
 /// Talks to a device's BMC. An error means that nothing was sent which could change the device.
-pub async fn talk(target: &Target, logins: &Logins, purpose: Purpose) -> Result<Report, Miss> {
+pub async fn talk(target: &Target, logins: &Logins, purpose: Purpose<'_>) -> Result<Report, Miss> {
     let bmc = target.bmc.as_ref().ok_or_else(|| Fault::Failed.because("the device has no BMC"))?;
     let login = credential::login(logins, bmc.credential.as_ref())?;
     let address = locate(bmc).await?;

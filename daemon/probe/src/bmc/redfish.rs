@@ -2,20 +2,20 @@
 //! from the BMC's own links, because makers name their systems as they like.
 
 use super::https::Client;
-use super::{Conversation, Purpose, Report};
+use super::{Conversation, Purpose, Report, inventory, update};
 use crate::expiry;
 use serde_json::{Value, json};
 use tiebeam_devices::act::Power;
-use tiebeam_devices::cell::{self, Fault, Miss};
+use tiebeam_devices::cell::{self, Fault, Miss, text};
 use tiebeam_devices::entry::{Identity, Pins};
+use tiebeam_devices::firmware::inventory::id_of;
 use tiebeam_devices::order::System;
 use tiebeam_devices::select::texts;
 
-const ROOT: &str = "/redfish/v1/";
-/// Members of a collection that are looked at: a large enclosure has 17 chassis.
-const MEMBERS_MAX: usize = 64;
-/// Tasks that are looked at, the newest: each costs a request.
-const TASKS_MAX: usize = 12;
+/// The one path that is the same on every BMC.
+pub const ROOT: &str = "/redfish/v1/";
+/// Members of a collection that are looked at: a server full of disks has 100 firmware items.
+const MEMBERS_MAX: usize = 256;
 
 /// Has one conversation.
 pub async fn talk(conversation: Conversation<'_>) -> Result<Report, Miss> {
@@ -51,36 +51,30 @@ async fn own_system(client: &mut Client<'_>) -> Result<Report, Miss> {
         let task = update_task(client).await;
         (system.has_told_tasks, system.updating) = (task.is_ok(), task.unwrap_or_default());
     }
-    let sent = match client.conversation.purpose {
-        Purpose::Switch { to, needed_s } => reset(client, &resource, to, needed_s).await?,
-        _ => String::new(),
-    };
-    Ok(Report { pins: Pins { system: Some(path), ..Pins::default() }, systems: vec![system], sent })
-}
-
-/// The name of a running task that writes firmware. Makers mark such tasks in their own words.
-async fn update_task(client: &mut Client<'_>) -> Result<Option<String>, Miss> {
-    let mut resource = client.get(ROOT).await?;
-    // The root links to the task service, and the service to its collection, under one name.
-    for _ in 0..2 {
-        let Some(path) = text(&resource["Tasks"]["@odata.id"]) else { return Ok(None) };
-        resource = client.get(&path).await?;
-    }
-    let links = resource["Members"].as_array().into_iter().flatten().rev().take(TASKS_MAX);
-    for path in links.filter_map(|link| text(&link["@odata.id"])).collect::<Vec<_>>() {
-        let task = client.get(&path).await?;
-        let words = task.to_string().to_lowercase();
-        if matches!(task["TaskState"].as_str(), Some("Starting" | "Running"))
-            && ["update", "firmware", "flash"].iter().any(|word| words.contains(word))
-        {
-            return Ok(text(&task["Name"]).or(Some(path)));
+    let mut report = Report { systems: vec![system], ..Report::default() };
+    match client.conversation.purpose {
+        Purpose::Switch { to, needed_s } => {
+            report.sent = reset(client, &resource, to, needed_s).await?
         }
+        Purpose::Inventory(depth) => {
+            report.firmware =
+                Some(Box::pin(inventory::read(client, (&path, &resource), depth)).await?)
+        }
+        Purpose::Update(step) => {
+            report.receipt = Box::pin(update::send(client, &resource, step)).await?
+        }
+        _ => {}
     }
-    Ok(None)
+    Ok(Report { pins: Pins { system: Some(path), ..Pins::default() }, ..report })
 }
 
-fn id_of(path: &str) -> &str {
-    path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
+/// The name of a running task that writes firmware.
+async fn update_task(client: &mut Client<'_>) -> Result<Option<String>, Miss> {
+    let root = client.get(ROOT).await?;
+    let mut tasks = inventory::update_tasks(client, &root).await?.into_iter();
+    let running =
+        tasks.find(|(_, task)| matches!(task["TaskState"].as_str(), Some("Starting" | "Running")));
+    Ok(running.map(|(path, task)| text(&task["Name"]).unwrap_or(path)))
 }
 
 /// The device's system: at the path that trust noted, or else among those that the BMC lists.
@@ -124,15 +118,17 @@ async fn listed(client: &mut Client<'_>) -> Result<Vec<String>, Miss> {
     Err(Fault::Failed.because("the BMC lists neither a system nor an enclosure"))
 }
 
-async fn members(client: &mut Client<'_>, link: &Value) -> Result<Vec<String>, Miss> {
-    let Some(path) = link["@odata.id"].as_str() else { return Ok(Vec::new()) };
-    let collection = client.get(path).await?;
-    let links = collection["Members"].as_array().into_iter().flatten();
-    Ok(links.filter_map(|link| text(&link["@odata.id"])).take(MEMBERS_MAX).collect())
+/// The resource behind a link; null without a link or a resource.
+pub async fn linked(client: &mut Client<'_>, link: &Value) -> Result<Value, Miss> {
+    let Some(path) = link["@odata.id"].as_str() else { return Ok(Value::Null) };
+    client.get(path).await
 }
 
-fn text(value: &Value) -> Option<String> {
-    value.as_str().map(cell::line).filter(|text| !text.is_empty())
+/// The paths in the collection behind a link.
+pub async fn members(client: &mut Client<'_>, link: &Value) -> Result<Vec<String>, Miss> {
+    let collection = linked(client, link).await?;
+    let links = collection["Members"].as_array().into_iter().flatten();
+    Ok(links.filter_map(|link| text(&link["@odata.id"])).take(MEMBERS_MAX).collect())
 }
 
 fn describe(path: &str, resource: &Value) -> System {
@@ -159,14 +155,21 @@ fn reset_action(system: &Value) -> &Value {
     &system["Actions"]["#ComputerSystem.Reset"]
 }
 
-/// Half of the makers list the types in the action, the others in a resource of its own.
 async fn reset_types(client: &mut Client<'_>, system: &Value) -> Result<Vec<String>, Miss> {
-    let action = reset_action(system);
-    let mut allowed = action["ResetType@Redfish.AllowableValues"].clone();
+    allowed(client, reset_action(system), "ResetType").await
+}
+
+/// The values of a parameter. Half of the makers list them in the action, the others elsewhere.
+pub async fn allowed(
+    client: &mut Client<'_>,
+    action: &Value,
+    name: &str,
+) -> Result<Vec<String>, Miss> {
+    let mut allowed = action[format!("{name}@Redfish.AllowableValues")].clone();
     if let (Value::Null, Some(path)) = (&allowed, action["@Redfish.ActionInfo"].as_str()) {
         let about = client.get(path).await?;
         let mut parameters = about["Parameters"].as_array().into_iter().flatten();
-        let found = parameters.find(|parameter| parameter["Name"] == "ResetType");
+        let found = parameters.find(|parameter| parameter["Name"] == name);
         allowed = found.map(|found| found["AllowableValues"].clone()).unwrap_or_default();
     }
     Ok(texts(&allowed).map(cell::line).take(MEMBERS_MAX).collect())
@@ -198,13 +201,18 @@ async fn reset(
         // The request may have arrived.
         Err(miss) => return Ok(format!("{kind}: {miss}")),
     };
-    let error = &answer.body()["error"];
-    let message =
-        error["@Message.ExtendedInfo"][0]["Message"].as_str().or(error["message"].as_str());
-    let message = client.conversation.login.mask(message.unwrap_or_default());
-    let said = cell::line(&format!("{kind}: {} {message}", answer.status()));
+    let said = format!("{kind}: {}", said(client, &answer));
     match answer.status().as_u16() {
         401 | 403 => Err(Fault::Refused.because(said)),
         _ => Ok(said),
     }
+}
+
+/// The status of an answer, with the BMC's words if it is an error.
+pub fn said(client: &Client<'_>, answer: &http::Response<Value>) -> String {
+    let error = &answer.body()["error"];
+    let detail = &error["@Message.ExtendedInfo"][0];
+    let message = text(&detail["Message"]).or(text(&error["message"])).unwrap_or_default();
+    let id = text(&detail["MessageId"]).map(|id| format!("({id})")).unwrap_or_default();
+    cell::line(&format!("{} {} {id}", answer.status(), client.conversation.login.mask(&message)))
 }

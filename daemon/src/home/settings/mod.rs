@@ -32,6 +32,10 @@ pub struct Settings {
     pub rpc: Rpc,
     /// Metrics without login.
     pub metrics: Metrics,
+    /// The pages for browsers.
+    pub console: Console,
+    /// Firmware files on their way in and out.
+    pub images: Images,
     /// Commands on this node.
     pub exec: Exec,
     /// The daemon's own log.
@@ -194,6 +198,34 @@ pub struct Raft {
     pub heartbeat_ticks: u32,
 }
 
+/// The section `images`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Images {
+    /// Where BMCs fetch.
+    pub listen: Option<SocketAddr>,
+    /// What BMCs are told instead.
+    pub advertise: Option<SocketAddr>,
+    /// The only folder that files are loaded from.
+    pub folder: Option<std::path::PathBuf>,
+}
+
+/// The section `console`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Console {
+    /// Whether this node serves the console.
+    pub enabled: bool,
+    /// Seconds after which a session ends in which nobody types or clicks.
+    pub idle_s: u64,
+}
+
+impl Default for Console {
+    fn default() -> Console {
+        Console { enabled: true, idle_s: 3600 }
+    }
+}
+
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
@@ -202,6 +234,8 @@ impl Default for Settings {
             advertise: None,
             rpc: Rpc::default(),
             metrics: Metrics::default(),
+            console: Console::default(),
+            images: Images::default(),
             exec: Exec::default(),
             log: Log::default(),
             history: History::default(),
@@ -330,6 +364,9 @@ impl Settings {
                 "not a host without port",
             ),
             (loopback, "metrics.listen", "it has no login and no TLS: loopback only"),
+            ((1..=28_800).contains(&self.console.idle_s), "console.idle_s", "1 to 28800"),
+            (self.images.listen.is_none_or(|at| at.port() != 0), "images.listen", "give the port"),
+            (self.images.folder.iter().all(|at| at.is_absolute()), "images.folder", "not absolute"),
             (exec.allow.iter().all(absolute), "exec.allow", "programs are absolute paths"),
             (exec.users.iter().all(|u| !u.is_empty()), "exec.users", "a name is empty"),
             (exec.output_bytes_max.0 >= 64 << 10, "exec.output_bytes_max", "at least 64KiB"),

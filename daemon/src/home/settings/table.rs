@@ -83,6 +83,31 @@ pub const KEYS: &[Key] = &[
         false,
         &["ADDRESS:PORT of a plain HTTP listener for /metrics without login; loopback only."],
     ),
+    key("console.enabled", Kind::Bool, true, &["Whether this node serves /console/ to browsers."]),
+    key(
+        "console.idle_s",
+        Kind::Number,
+        true,
+        &["Seconds without a click or a key after which a session of the console ends."],
+    ),
+    key(
+        "images.listen",
+        Kind::Optional,
+        false,
+        &["ADDRESS:PORT of a plain HTTP listener from which BMCs fetch firmware images."],
+    ),
+    key(
+        "images.advertise",
+        Kind::Optional,
+        true,
+        &["IP:PORT that BMCs are told, if they reach that listener through NAT."],
+    ),
+    key(
+        "images.folder",
+        Kind::Optional,
+        true,
+        &["The only folder of this machine from which firmware_image_load reads."],
+    ),
     key(
         "exec.enabled",
         Kind::Bool,

@@ -79,6 +79,14 @@ fn page(engine: &Engine, user: &str, filter: &Filter, at: Place) -> (Vec<Value>,
     let (words, heard) = engine.metrics.progress.after(at.words);
     let seen = |word: &&Word| (sees_all || word.user == user) && filter.wants_word(user, word);
     out.extend(words.iter().filter(seen).map(Word::to_json));
+    out.retain_mut(|event| {
+        let Some(job) = event["job"].as_str().filter(|_| filter.parts).map(str::to_owned) else {
+            return true;
+        };
+        let wholes = super::parts::wholes(engine, &job);
+        wholes.first().into_iter().for_each(|whole| event["whole"] = json!(whole));
+        filter.names_any(&[job]) || filter.names_any(&wholes)
+    });
     (out, Place { cursor, words: heard })
 }
 

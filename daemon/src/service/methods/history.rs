@@ -2,6 +2,7 @@
 //! come before the first page. `{stage: executed}`, say, lists what runs and nothing else.
 
 use super::arguments::Arguments;
+use super::parts::note_whole;
 use super::{Method, Right, user_of};
 use crate::engine::Engine;
 use serde_json::{Value, json};
@@ -25,7 +26,8 @@ pub(super) const JOB_HISTORY: Method = Method {
     arguments: &["filter"],
     signatures: &[&["struct"], &["struct", "struct"]],
     help: "job_history(filter): {records, cursor}; filter by name, user, node, device, outcome, \
-           stage, since, until, revision, job, with limit and cursor; `missing` lists the chain's \
+           stage, since, until, revision, job, kind, whole, \
+           with limit and cursor; `missing` lists the chain's \
            numbers that this node does not have, if there are any",
     run: |engine, call, arguments| Box::pin(job_history(engine, call, arguments)),
 };
@@ -36,6 +38,12 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
     let state = engine.board.state();
     let sees_all = state.sees_every_job(&user);
     request.filter.device = request.filter.device.map(|name| own_name(&state, name));
+    if let Some(whole) = &request.filter.whole {
+        // A part has the user of its whole and ends after that began, which the indexes know.
+        let (whole, _) = crate::pipeline::result::visible(&engine, &user, whole)?;
+        request.filter.user.get_or_insert_with(|| whole.user.to_string());
+        request.filter.since = request.filter.since.max(whole.stages.submitted);
+    }
     let only_live = request.filter.stage.is_some_and(|stage| stage < Stage::Finished);
     if !only_live {
         wait_for_stamps(&engine, &state).await;
@@ -86,6 +94,18 @@ fn search(
 ) -> Result<Page, HistoryError> {
     let Request { filter, cursor, limit } = request;
     let mut page = engine.history.search(filter, visible_to, cursor.as_deref(), *limit)?;
+    // Callers write reasons too, so only the record proves that a job is a part.
+    for summary in page.records.iter_mut().filter(|summary| summary["reason"].is_string()) {
+        let may_be_part = filter.whole.is_some()
+            || summary["reason"].as_str().is_some_and(|why| why.contains("part of "));
+        if let Some((record, _)) =
+            summary["job"].as_str().filter(|_| may_be_part).and_then(|id| engine.job(id).ok()?)
+        {
+            note_whole(summary, &record);
+        }
+    }
+    page.records
+        .retain(|summary| filter.whole.as_ref().is_none_or(|whole| summary["whole"] == **whole));
     let Some(device) = &filter.device else { return Ok(page) };
     for summary in std::mem::take(&mut page.records) {
         let record = engine.history.job(summary["job"].as_str().unwrap_or_default())?;
@@ -143,6 +163,11 @@ fn fits(record: &JobRecord, request: &Request) -> bool {
             .device
             .as_ref()
             .is_none_or(|device| Seen::read(&canonical::of_sorted(record)).is_about_device(device))
+        && (filter.kinds.is_empty() || filter.kinds.contains(&record.kind))
+        && filter
+            .whole
+            .as_ref()
+            .is_none_or(|whole| record.part_of().is_some_and(|(id, _)| id == whole))
         && filter.outcome.is_none_or(|outcome| record.outcome == Some(outcome))
         && filter.revision.is_none_or(|revision| record.result.result_revision == Some(revision))
         && filter.since.is_none_or(|since| submitted >= since)
@@ -150,7 +175,7 @@ fn fits(record: &JobRecord, request: &Request) -> bool {
 }
 
 fn summary(record: &JobRecord, stage: &str) -> Value {
-    json!({
+    let mut summary = json!({
         "job": record.job,
         "name": record.name,
         "user": record.user,
@@ -160,7 +185,9 @@ fn summary(record: &JobRecord, stage: &str) -> Value {
         "submitted": record.stages.submitted,
         "revision": record.result.result_revision,
         "reason": record.reason,
-    })
+    });
+    note_whole(&mut summary, record);
+    summary
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The methods of a job's life: start, wait, result, exec, info, cancel, file.
 
 use super::arguments::Arguments;
-use super::{Method, Right, output, until_cut_off, user_of};
+use super::{Method, Right, output, parts, until_cut_off, user_of};
 use crate::cluster::Awaits;
 use crate::engine::Engine;
 use crate::engine::volatile;
@@ -304,6 +304,11 @@ async fn job_info(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
         if !live.is_empty() {
             info["live"] = Value::Object(live);
         }
+    }
+    parts::note_whole(&mut info, &record);
+    let parts = parts::live(&engine, &state, id);
+    if !parts.is_empty() {
+        info["parts"] = json!(parts);
     }
     let addenda = crate::engine::records::addenda(&engine, id);
     if !addenda.is_empty() {

@@ -9,6 +9,7 @@ mod events;
 mod history;
 mod jobs;
 mod output;
+mod parts;
 mod users;
 
 use crate::engine::{Engine, logins};

@@ -118,6 +118,14 @@ pub fn problems(engine: &Engine) -> Vec<Problem> {
         silent.into_iter().for_each(|text| of_all("silent", text));
         hanging(engine, &state).into_iter().for_each(|text| of_all("disk_of_a_member", text));
     }
+    let held = engine.arrears.of("held");
+    if let Some((first, why)) = held.first_key_value() {
+        let names = tiebeam_devices::hostlist::fold(held.keys().map(String::as_str));
+        of_all(
+            "held",
+            format!("not back in service after an update: {names:.500}. {first}: {why}"),
+        );
+    }
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
         of_all("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));

@@ -32,8 +32,10 @@ const BUDGET: usize = 100_000;
 /// Outlines that are read from the hot index at once.
 const OUTLINES: usize = 32;
 
-/// What the names of jobs on devices begin with.
-const DEVICE_JOBS: &str = "device_";
+/// Whether a job of this name may act on a device or change its entry.
+fn is_device_job(name: &str) -> bool {
+    ["device_", "firmware_f", "vcenter_"].iter().any(|start| name.starts_with(start))
+}
 
 /// What to look for; an empty filter finds everything that the caller may see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,6 +61,10 @@ pub struct Filter {
     /// A device. The indexes know none, so this only keeps the jobs that change or act on any
     /// device; the caller reads their records.
     pub device: Option<String>,
+    /// The id of a job whose parts are wanted. The indexes know none; the caller reads the records.
+    pub whole: Option<String>,
+    /// The kinds of jobs that are wanted; all records if there is none.
+    pub kinds: Vec<tiebeam_proto::Kind>,
     /// A word in it: refused, it comes with a later version.
     pub text: Option<String>,
 }
@@ -116,6 +122,16 @@ impl Request {
             "user" => filter.user = Some(text()?),
             "job" => filter.job = Some(text()?),
             "device" => filter.device = Some(text()?),
+            "whole" => filter.whole = Some(text()?),
+            "kind" => {
+                let list = if value.is_array() {
+                    value.clone()
+                } else {
+                    Value::Array(vec![value.clone()])
+                };
+                filter.kinds =
+                    serde_json::from_value(list).map_err(|_| wrong(key, "read, modify or act"))?;
+            }
             "node" => {
                 let node = u32::try_from(number()?).map_err(|_| wrong(key, "a node id"))?;
                 filter.node = Some(node);
@@ -145,7 +161,7 @@ impl Request {
                 let error = format!("`{shown}` is not a key of the filter");
                 return Err(RpcError::new(ErrorCode::InvalidArguments, error).field(shown).hint(
                     "name, user, node, device, outcome, stage, since, until, revision, job, \
-                     cursor, limit",
+                     kind, whole, cursor, limit",
                 ));
             }
         }
@@ -165,7 +181,9 @@ impl Filter {
             && facts.subject != Subject::Other
             && self.name.as_ref().is_none_or(|name| *name == facts.name && facts.job().is_some())
             && self.user.as_ref().is_none_or(|user| *user == facts.user)
-            && (self.device.is_none() || facts.name.starts_with(DEVICE_JOBS) && !facts.is_read())
+            && (self.device.is_none() || is_device_job(&facts.name) && !facts.is_read())
+            && (self.kinds.is_empty()
+                || facts.job().and(facts.kind).is_some_and(|kind| self.kinds.contains(&kind)))
             && self.node.is_none_or(|node| facts.nodes.contains(&node))
             && self.outcome.is_none_or(|outcome| facts.outcome == Some(outcome))
             && self.stage.is_none_or(|stage| facts.stage() == Some(stage))
@@ -184,7 +202,7 @@ impl Filter {
         self.may_hold(outline.times)
             && self.name.as_ref().is_none_or(|name| outline.names.contains(&name.as_str()))
             && self.user.as_ref().is_none_or(|name| user(name))
-            && (self.device.is_none() || outline.names.iter().any(|n| n.starts_with(DEVICE_JOBS)))
+            && (self.device.is_none() || outline.names.iter().any(|n| is_device_job(n)))
             && visible_to.is_none_or(user)
             && self.node.is_none_or(|node| outline.nodes.iter().any(|set| set.contains(&node)))
     }

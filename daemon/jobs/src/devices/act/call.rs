@@ -191,7 +191,7 @@ pub(crate) fn scope(job: &str, state: &State, caller: Principal<'_>, params: &Pa
         restarts: call.restarts(),
         member: entry.node.filter(|_| call.disturbs()),
     });
-    Scope { permits: call.permits(&rights, &devices), aim }
+    Scope { permits: call.permits(&rights, &devices), aim, paid: None }
 }
 
 fn state_check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {

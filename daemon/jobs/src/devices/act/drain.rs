@@ -21,7 +21,7 @@ const TRIES: u32 = 3;
 
 /// A device as Slurm has it.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Seat {
+pub(crate) struct Seat {
     /// The member that has Slurm's programs.
     member: u32,
     /// Slurm's name of the device.
@@ -29,7 +29,7 @@ pub(super) struct Seat {
     /// Slurm's word.
     pub state: String,
     /// A node has a reason for as long as it takes no new jobs.
-    has_reason: bool,
+    pub has_reason: bool,
 }
 
 impl Seat {
@@ -40,7 +40,7 @@ impl Seat {
 }
 
 /// What Slurm says of the device.
-pub(super) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, Miss> {
+pub(crate) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, Miss> {
     let (entry, target) = (&machine.device.entry, &machine.device.target);
     entry.scheduler.ok_or_else(|| Fault::Skipped.because("the device has no scheduler"))?;
     let survey =
@@ -59,7 +59,11 @@ pub(super) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, M
 }
 
 /// Sends a change until it is known to have worked, or to be refused.
-async fn change(machine: &Machine<'_>, key: &str, change: Draining) -> Result<Answer, JobError> {
+pub(crate) async fn change(
+    machine: &Machine<'_>,
+    key: &str,
+    change: Draining,
+) -> Result<Answer, JobError> {
     let first = async { ask(machine, SHARED_S).await.map_err(|miss| JobError::Failed(miss.why)) };
     let Seat { member, node, .. } = machine.decided("seat", first).await?;
     let step =
@@ -80,7 +84,7 @@ async fn change(machine: &Machine<'_>, key: &str, change: Draining) -> Result<An
 }
 
 /// With `drain`: lets no new job begin on the machine, and waits for the others.
-pub(super) async fn drain(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn drain(machine: &Machine<'_>) -> Result<(), JobError> {
     if !machine.run.flag("drain", false) {
         return Ok(());
     }
@@ -91,12 +95,21 @@ pub(super) async fn drain(machine: &Machine<'_>) -> Result<(), JobError> {
     };
     let began_s = machine.decided("draining", begin).await?;
     match change(machine, "drain", Draining::Drain).await? {
-        Answer { sent: Sent::All, .. } => machine.decided("drained", wait(machine, began_s)).await,
+        Answer { sent: Sent::All, .. } => {
+            machine
+                .decided("drained", wait(machine, began_s, &|| rules::check_permit(machine)))
+                .await
+        }
         Answer { said, .. } => Err(JobError::Failed(format!("it cannot be drained: {said}"))),
     }
 }
 
-async fn wait(machine: &Machine<'_>, began_s: u64) -> Result<(), JobError> {
+/// Waits for the jobs on a drained machine, for as long as `go_on` allows.
+pub(crate) async fn wait(
+    machine: &Machine<'_>,
+    began_s: u64,
+    go_on: &(dyn Fn() -> Result<(), JobError> + Sync),
+) -> Result<(), JobError> {
     let most_s = machine.run.int("drain_s").map_or(LONGEST_S, i64::unsigned_abs);
     // A shared answer may be from before the drain.
     let mut max_age_s = 0;
@@ -109,7 +122,7 @@ async fn wait(machine: &Machine<'_>, began_s: u64) -> Result<(), JobError> {
             Ok(seat) => format!("Slurm still has jobs there ({})", seat.state),
             Err(miss) => miss.why,
         };
-        rules::check_permit(machine)?;
+        go_on()?;
         if machine.now_s() >= began_s + most_s {
             return Err(JobError::Timeout(format!("drain_s is over: {state}")));
         }
@@ -119,7 +132,7 @@ async fn wait(machine: &Machine<'_>, began_s: u64) -> Result<(), JobError> {
 }
 
 /// Takes the job's own drain back if the job ends with this error before its first request.
-pub(super) async fn take_back(machine: &Machine<'_>, error: &JobError) -> Result<(), JobError> {
+pub(crate) async fn take_back(machine: &Machine<'_>, error: &JobError) -> Result<(), JobError> {
     let job = machine.job()?;
     if job.has_acted()
         || job.command("drain-1").is_none()
@@ -137,7 +150,7 @@ pub(super) async fn take_back(machine: &Machine<'_>, error: &JobError) -> Result
 }
 
 /// With `resume`: gives a machine that is up again back to the scheduler.
-pub(super) async fn resume(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn resume(machine: &Machine<'_>) -> Result<(), JobError> {
     if !machine.run.flag("resume", false) {
         return Ok(());
     }

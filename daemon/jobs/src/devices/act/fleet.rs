@@ -2,7 +2,7 @@
 
 use super::call::{Call, LONGEST_S};
 use crate::batch::Batches;
-use crate::world::Part;
+use crate::world::{Bond, Part};
 use crate::{JobError, Run};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use tiebeam_proto::{Outcome, RpcError, natural};
 /// Parts at once unless `batch` says otherwise.
 const AT_ONCE: usize = 50;
 /// Parts at once at most: the scheduler looks only at the first thousand jobs that wait.
-pub(super) const AT_ONCE_MAX: usize = 200;
+pub(crate) const AT_ONCE_MAX: usize = 200;
 /// A restart of more devices than the first number stops after as many failures as the second: a
 /// kernel that does not boot must not take the whole cluster.
 const CAUTION: (usize, usize) = (10, 5);
@@ -49,7 +49,7 @@ impl End {
 
 /// The devices that go side by side, and the members. Of those, voters that answer go late, and the
 /// master last: it hands its place over once.
-pub(super) fn in_order(
+pub(crate) fn in_order(
     run: &Run,
     call: &Call,
     mut devices: Vec<Device>,
@@ -74,7 +74,7 @@ struct Fleet<'a> {
 }
 
 /// Runs the parts. `chosen` is asked once for all runs: groups and permits change.
-pub(super) async fn run(
+pub(crate) async fn run(
     run: &Run,
     call: &Call,
     chosen: impl FnOnce() -> Result<Vec<Device>, RpcError>,
@@ -109,16 +109,14 @@ impl<'a> Fleet<'a> {
         loop {
             while live.len() < at_once
                 && self.failures() < self.failures_max
-                && self.to_stop().is_none()
+                && self.run.to_stop().is_none()
                 && let Some(name) = new.next()
             {
                 live.push(part(self.run, self.call, name));
             }
             let (count, done, failed) = (self.count, self.ends.len(), self.failures());
             let text = format!("{} of {count} at work; {done} done, {failed} failed", live.len());
-            self.run
-                .world()
-                .progress(u8::try_from(done * 100 / count.max(1)).unwrap_or(100), &text);
+            self.run.progress(done, count, &text);
             let Some(end) = live.next().await else { return Ok(()) };
             self.ends.push(end?);
         }
@@ -126,10 +124,6 @@ impl<'a> Fleet<'a> {
 
     fn was_begun(&self, name: &str) -> bool {
         self.run.world().recorded(&begun_key(name)).is_some()
-    }
-
-    fn to_stop(&self) -> Option<JobError> {
-        JobError::to_stop(&*self.run.world().own_job()?, self.run.world().clock_us())
     }
 
     fn failures(&self) -> usize {
@@ -149,7 +143,7 @@ impl<'a> Fleet<'a> {
         let bad = Vec::from_iter(self.ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
         let with = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();
         let not_run = self.count - self.ends.len();
-        let outcome = match self.to_stop() {
+        let outcome = match self.run.to_stop() {
             _ if bad.is_empty() && not_run == 0 => return Ok(output),
             _ if with(Outcome::Indeterminate) > 0 => Outcome::Indeterminate,
             Some(stop) => stop.outcome(),
@@ -184,7 +178,13 @@ async fn part<'a>(run: &Run, call: &Call, name: &'a str) -> Result<(&'a str, End
     let mut params = run.params().clone();
     params.retain(|key, _| !["batch", "stop_after_failures"].contains(&key.as_str()));
     params.insert("devices".to_owned(), json!([name]));
-    let part = Part { job: call.job, params, key: name.to_owned(), deadline_s: LONGEST_S };
+    let part = Part {
+        job: call.job,
+        params,
+        key: name.to_owned(),
+        deadline_s: LONGEST_S,
+        bond: Bond::default(),
+    };
     let (term, world) = (run.world().master().1, run.world());
     let end = async {
         world.record(&begun_key(name), Value::Null).await?;

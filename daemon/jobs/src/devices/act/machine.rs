@@ -19,25 +19,23 @@ use tiebeam_devices::sight::{self, Sight};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
 
-/// Seconds for one look.
-const LOOK_S: u64 = 60;
 /// Seconds for which a member that could act is waited for: a new master has heard nobody yet.
 const HEAR_S: u64 = 3;
 /// Lines of a command's output that a message has.
 const SAID_LINES: usize = 4;
 /// The key of the end that a job has decided on, and that no later run may reconsider.
-pub(super) const GAVE_UP: &str = "gave-up";
+pub(crate) const GAVE_UP: &str = "gave-up";
 
 /// A request to the device.
-pub(super) const REQUEST: Terms = Terms { expires: true, counts: true, restores: false };
+pub(crate) const REQUEST: Terms = Terms { expires: true, counts: true, restores: false };
 /// A request to something else: the scheduler, a ticket system.
-pub(super) const ASIDE: Terms = Terms { counts: false, ..REQUEST };
+pub(crate) const ASIDE: Terms = Terms { counts: false, ..REQUEST };
 /// A request that takes back what the job has begun.
-pub(super) const RESTORING: Terms = Terms { restores: true, ..ASIDE };
+pub(crate) const RESTORING: Terms = Terms { restores: true, ..ASIDE };
 
 /// How far a request came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sent {
+pub(crate) enum Sent {
     /// Certainly nothing was sent.
     Nothing,
     /// The step did all that it should.
@@ -49,7 +47,7 @@ pub(super) enum Sent {
 }
 
 /// What became of a request.
-pub(super) struct Answer {
+pub(crate) struct Answer {
     /// How far it came.
     pub sent: Sent,
     /// For messages.
@@ -82,13 +80,13 @@ impl Answer {
 }
 
 /// A failure whose `result` is the word of a cell.
-pub(super) fn missed(miss: &Miss) -> JobError {
+pub(crate) fn missed(miss: &Miss) -> JobError {
     let text = format!("nothing more is sent: {miss}");
     JobError::Partly { outcome: Outcome::Failed, text, output: json!(miss.fault.word()) }
 }
 
 /// One device and the job that acts on it.
-pub(super) struct Machine<'a> {
+pub(crate) struct Machine<'a> {
     /// The job.
     pub run: &'a Run,
     /// As it was when the job began, so that every run asks for the same commands.
@@ -158,7 +156,7 @@ impl<'a> Machine<'a> {
 
     /// One fresh look. A look that was cut short because the job is to stop is an error.
     pub async fn look(&self, question: Question, checks: &[Check]) -> Result<Finding, JobError> {
-        let base = Survey { question, timeout_s: LOOK_S, ..Survey::default() };
+        let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
         let (devices, checks) = (std::slice::from_ref(self.device), |_: &Device| checks.to_vec());
         self.hear(|| !self.reaching().is_empty()).await;
         let found =
@@ -225,7 +223,8 @@ impl<'a> Machine<'a> {
             None => Box::pin(choose).await?,
         };
         // A job of the feature level before may still share its cluster with members of that level.
-        let terms = self.job()?.aim().map_or(Terms::default(), |_| terms);
+        let terms =
+            if self.job()?.aim().is_some() || job.is_patient() { terms } else { Terms::default() };
         match self.run.command(CommandWish { node, terms, ..self.wish(key, step) }).await {
             Ok(record) => Ok(Answer::of(record)),
             Err(JobError::Silent(why)) => {

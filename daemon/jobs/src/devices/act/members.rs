@@ -18,13 +18,13 @@ const TURN_S: u64 = 60;
 const STEADY_S: u64 = 5;
 
 /// The member that this act may take down.
-pub(super) fn at_stake(machine: &Machine<'_>) -> Option<u32> {
+pub(crate) fn at_stake(machine: &Machine<'_>) -> Option<u32> {
     let is_member = |node: &u32| machine.run.world().newest().members.contains_key(node);
     machine.device.entry.node.filter(|_| machine.call.disturbs()).filter(is_member)
 }
 
 /// Declines a member whose entry does not say so: a forgotten field must not cost the majority.
-pub(super) fn check_named(machine: &Machine<'_>, seen: &Finding) -> Result<(), JobError> {
+pub(crate) fn check_named(machine: &Machine<'_>, seen: &Finding) -> Result<(), JobError> {
     let (state, named) = (machine.run.world().newest(), machine.device.entry.node);
     for node in state.members.keys().filter(|node| Some(**node) != named && machine.call.disturbs())
     {
@@ -62,7 +62,7 @@ fn sign_of(
 }
 
 /// Declines unless the other voters are a majority of all. `gone` are counted as away.
-pub(super) fn check_majority(machine: &Machine<'_>, gone: &[u32]) -> Result<(), JobError> {
+pub(crate) fn check_majority(machine: &Machine<'_>, gone: &[u32]) -> Result<(), JobError> {
     let world = machine.run.world();
     let state = world.newest();
     let voters: Vec<u32> = state.voters().map(|(node, _)| node).collect();
@@ -89,8 +89,10 @@ pub(super) fn check_majority(machine: &Machine<'_>, gone: &[u32]) -> Result<(), 
 }
 
 /// Takes the lock `nodes`, and hands the master's place over if the device has it.
-pub(super) async fn take_turn(machine: &Machine<'_>) -> Result<(), JobError> {
-    let Some(node) = at_stake(machine) else { return Ok(()) };
+pub(crate) async fn take_turn(machine: &Machine<'_>) -> Result<(), JobError> {
+    if at_stake(machine).is_none() {
+        return Ok(());
+    }
     let (world, lock, began_s) = (machine.run.world(), [Lock::write("nodes")], machine.now_s());
     while !machine.job()?.locks.contains(&lock[0]) {
         // A job of the feature level before cannot take a lock on its way.
@@ -105,7 +107,13 @@ pub(super) async fn take_turn(machine: &Machine<'_>) -> Result<(), JobError> {
     }
     machine.hear(|| check_majority(machine, &[]).is_ok()).await;
     machine.go_on().and(check_majority(machine, &[]))?;
-    if world.master().0 == node {
+    leave_office(machine).await
+}
+
+/// Hands the master's place over if the device has it.
+pub(crate) async fn leave_office(machine: &Machine<'_>) -> Result<(), JobError> {
+    let world = machine.run.world();
+    if at_stake(machine) == Some(world.master().0) {
         world.hand_over(&[]).await?;
         return Err(JobError::Indeterminate("the job goes on on the new master".to_owned()));
     }
@@ -113,7 +121,7 @@ pub(super) async fn take_turn(machine: &Machine<'_>) -> Result<(), JobError> {
 }
 
 /// Keeps the lock until the master sees the member as the act has left it: ready again, or gone.
-pub(super) async fn settle(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn settle(machine: &Machine<'_>) -> Result<(), JobError> {
     let has_acted = machine.job()?.has_acted();
     let Some(node) = at_stake(machine).filter(|_| has_acted) else { return Ok(()) };
     let (world, is_off) = (machine.run.world(), matches!(machine.call.verb, Verb::Switch(_)));

@@ -8,14 +8,14 @@
 //! decides something is therefore recorded, and the keys of records and commands are a format.
 
 pub(super) mod call;
-mod drain;
-mod fleet;
-mod machine;
-mod members;
+pub(super) mod drain;
+pub(super) mod fleet;
+pub(super) mod machine;
+pub(super) mod members;
 mod preview;
 mod program;
 mod restart;
-mod rules;
+pub(super) mod rules;
 mod switch;
 
 pub(super) use rules::too_often;

@@ -11,7 +11,8 @@ use tiebeam_core::State;
 use tiebeam_core::act::{self, ADVICE_KEY};
 use tiebeam_devices::cell::Fault;
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::{Device, Hold};
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::hold::Hold;
 use tiebeam_devices::order::{Question, System};
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::state::DeviceState;
@@ -19,7 +20,8 @@ use tiebeam_devices::state::DeviceState;
 /// Seconds for which a machine that starts or writes firmware is waited for.
 const AT_WORK_S: u64 = 1800;
 
-fn decline_if(why: Option<String>) -> Result<(), JobError> {
+/// Declines if there is a reason.
+pub(crate) fn decline_if(why: Option<String>) -> Result<(), JobError> {
     why.map_or(Ok(()), |why| Err(JobError::Declined(why)))
 }
 
@@ -33,7 +35,7 @@ pub(crate) fn too_often(state: &State, device: &Device, clock_us: u64) -> Option
 }
 
 /// Decides once whether the act may begin, and notes which advice it follows.
-pub(super) async fn admit(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn admit(machine: &Machine<'_>) -> Result<(), JobError> {
     let Machine { run, registry, call, device, .. } = machine;
     let job = machine.job()?;
     let member = device.entry.node.filter(|_| call.disturbs());
@@ -52,7 +54,7 @@ pub(super) async fn admit(machine: &Machine<'_>) -> Result<(), JobError> {
 }
 
 /// The rules at the beginning. Returns what the BMC said.
-pub(super) async fn check(machine: &Machine<'_>) -> Result<System, JobError> {
+pub(crate) async fn check(machine: &Machine<'_>) -> Result<System, JobError> {
     let (call, world) = (machine.call, machine.run.world());
     check_hold(machine)?;
     call.check_reason(machine.job()?.record.reason.as_deref())?;
@@ -68,19 +70,20 @@ pub(super) async fn check(machine: &Machine<'_>) -> Result<System, JobError> {
 }
 
 /// By the newest configuration: a hold may have come while the job waited.
-fn check_hold(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) fn check_hold(machine: &Machine<'_>) -> Result<(), JobError> {
     let state = machine.run.world().newest();
-    let entry = state.config.at(&["devices", machine.name()]).map(|entry| entry.to_value());
-    let mut entry =
-        entry.ok_or_else(|| JobError::Declined("it is not registered any more".into()))?;
-    let hold = serde_json::from_value::<Hold>(entry["held"].take()).ok();
+    let is_gone = state.config.at(&["devices", machine.name()]).is_none();
+    decline_if(is_gone.then(|| "it is not registered any more".to_owned()))?;
+    let (job, hold) = (machine.job()?, Hold::on(&state.config, machine.name()));
+    let whole = job.record.part_of().map(|(whole, _)| whole);
     decline_if(
-        hold.filter(|hold| hold.by != machine.run.caller()).map(|hold| format!("it is {hold}")),
+        hold.filter(|hold| !hold.admits(machine.run.caller(), whole))
+            .map(|hold| format!("it is {hold}")),
     )
 }
 
 /// The device may have left the permit's group while the job waited. Apply checks all else.
-pub(super) fn check_permit(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) fn check_permit(machine: &Machine<'_>) -> Result<(), JobError> {
     let (state, caller) = (machine.run.world().newest(), machine.run.principal());
     if state.is_issuer(caller.user) || machine.job()?.has_acted() {
         return Ok(());
@@ -91,7 +94,7 @@ pub(super) fn check_permit(machine: &Machine<'_>) -> Result<(), JobError> {
 }
 
 /// Only a machine that is up can be in use: the scheduler still shows jobs on a hung one.
-async fn in_use(machine: &Machine<'_>) -> Result<Option<String>, JobError> {
+pub(crate) async fn in_use(machine: &Machine<'_>) -> Result<Option<String>, JobError> {
     let Machine { run, registry, call, device, .. } = machine;
     let ends_work = match &call.verb {
         Verb::Run(program) => registry.task("program", program)?.rekeys,
@@ -132,7 +135,7 @@ async fn identify(machine: &Machine<'_>) -> Result<System, JobError> {
 
 /// Waits while the BMC writes firmware or the self-test moves on. A self-test that stands still for
 /// `up_s` is the reason for the restart.
-pub(super) async fn wait_for_bmc(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn wait_for_bmc(machine: &Machine<'_>) -> Result<(), JobError> {
     let began_s = machine.now_s();
     let (mut step, mut moved_s, mut task) = (None, began_s, None);
     loop {
@@ -158,7 +161,7 @@ pub(super) async fn wait_for_bmc(machine: &Machine<'_>) -> Result<(), JobError> 
 }
 
 /// The rules right before a request. Returns the member that is to send it.
-pub(super) async fn gate(machine: &Machine<'_>) -> Result<u32, JobError> {
+pub(crate) async fn gate(machine: &Machine<'_>) -> Result<u32, JobError> {
     wait_for_bmc(machine).await?;
     check_permit(machine)?;
     members::take_turn(machine).await?;

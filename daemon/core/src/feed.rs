@@ -1,0 +1,31 @@
+//! How far each feed has sent the history. This comes with [`level::FEEDS`](crate::level::FEEDS).
+
+use crate::effect::Answer;
+use crate::state::State;
+use serde::{Deserialize, Serialize};
+
+/// The section of the configuration.
+pub const SECTION: &str = "feeds";
+
+/// The master's word that a feed's receiver has taken records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fed {
+    /// The feed's name.
+    pub feed: String,
+    /// The number in the chain up to which nothing is owed.
+    pub cursor: u64,
+}
+
+impl State {
+    /// A feed's cursor. The entry's `after` outweighs the cursor of an earlier feed of that name.
+    pub fn cursor_of(&self, feed: &str) -> u64 {
+        let after = self.config.at(&[SECTION, feed, "after"]).and_then(|n| n.to_value().as_u64());
+        after.max(self.fed.get(feed).copied()).unwrap_or(0)
+    }
+
+    pub(crate) fn apply_fed(&mut self, Fed { feed, cursor }: &Fed) -> Answer {
+        let all = self.fed.update(feed.clone(), self.cursor_of(feed).max(*cursor)).into_iter();
+        self.fed = all.filter(|(name, _)| self.config.at(&[SECTION, name]).is_some()).collect();
+        Answer::Done
+    }
+}

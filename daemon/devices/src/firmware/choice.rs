@@ -1,0 +1,165 @@
+//! Which image an item gets, and which rule is in the way.
+
+use super::image::{DEFAULT_TAG, Image, Images, Misfit};
+use super::inventory::Item;
+use super::version::{Order, is_absent};
+use crate::order::System;
+use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
+
+/// The parameters of a call that bear on the choice.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+#[expect(missing_docs, reason = "the manual has the table of parameters")]
+pub struct Wish {
+    pub to: Option<String>,
+    pub tag: Option<String>,
+    pub any_device: bool,
+    pub no_way_back: bool,
+    pub older: bool,
+    pub same: bool,
+}
+
+/// An image beside the version that runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "the words are those of the result")]
+pub enum Compared {
+    Newer,
+    Same,
+    Older,
+    #[serde(rename = "no order")]
+    NoOrder,
+}
+
+/// An image with its name.
+pub type Named<'a> = (&'a String, &'a Image);
+
+/// One item of one machine, before the stored images.
+#[derive(Clone, Copy)]
+pub struct Choice<'a> {
+    /// All images.
+    pub images: &'a Images,
+    /// The machine.
+    pub system: &'a System,
+    /// The item.
+    pub item: &'a Item,
+}
+
+impl<'a> Choice<'a> {
+    fn way_back(self) -> Option<Named<'a>> {
+        self.image_of(&self.item.version)
+    }
+
+    /// The item's image of a version, whatever its tag.
+    pub fn image_of(self, version: &str) -> Option<Named<'a>> {
+        let mut running = self.images.iter().filter(|(_, one)| one.is_run_by(version));
+        running.find(|(_, image)| image.misfit(&self.system.is, self.item).is_none())
+    }
+
+    fn order(self) -> Option<Order> {
+        self.way_back().map_or_else(|| Order::of(&self.item.version), |(_, image)| image.order())
+    }
+
+    /// How an image stands to the version that runs.
+    pub fn compare(self, image: &Image) -> Compared {
+        match image.order().zip(self.order()).map(|(theirs, own)| theirs.cmp(&own)) {
+            _ if image.is_run_by(&self.item.version) => Compared::Same,
+            Some(Ordering::Greater) => Compared::Newer,
+            Some(Ordering::Less) => Compared::Older,
+            Some(Ordering::Equal) | None => Compared::NoOrder,
+        }
+    }
+
+    /// Why an image is left out, and how near it comes.
+    fn objection(self, (name, image): Named<'_>, wish: &Wish) -> Option<(Objection, String)> {
+        let (to, tag) = (wish.to.as_deref(), wish.tag.as_deref().unwrap_or(DEFAULT_TAG));
+        let is_named = to == Some(name);
+        let counts = |rule: &Misfit| !(is_named && wish.any_device) || *rule == Misfit::Target;
+        if let Some(rule) = image.misfit(&self.system.is, self.item).filter(counts) {
+            return Some((Objection::Fit(rule), image.explain(rule, &self.system.is, self.item)));
+        }
+        let is_other = |to: &&str| {
+            !image.is_run_by(to) && Order::of(to).is_none_or(|o| Some(o) != image.order())
+        };
+        let version = to.filter(|to| !is_named && !["newest", "oldest"].contains(to));
+        if let Some(to) = version.filter(is_other) {
+            return Some((
+                Objection::Version,
+                format!("has the version {}, not {to}", image.version),
+            ));
+        }
+        if !is_named && !image.tags().any(|own| own == tag) {
+            return Some((Objection::Tag, format!("lacks the tag {tag}")));
+        }
+        let from = image.needs.from.as_ref().filter(|_| !image.is_run_by(&self.item.version))?;
+        (self.order() < Order::of(from))
+            .then(|| (Objection::Step, format!("needs {from} to run first (needs.from)")))
+    }
+
+    /// The image for a wish, and a note if a newer one takes a second step.
+    ///
+    /// # Errors
+    /// Names the nearest image and the rule that left it out.
+    pub fn pick(self, wish: &Wish) -> Result<(Named<'a>, Option<String>), String> {
+        if is_absent(&self.item.version) {
+            return Err("nothing is installed there".to_owned());
+        }
+        let named = wish.to.as_ref().filter(|to| self.images.contains_key(*to));
+        let (mut fitting, mut objections) = (Vec::new(), Vec::new());
+        for one in self.images.iter().filter(|(name, _)| named.is_none_or(|to| to == *name)) {
+            match self.objection(one, wish) {
+                None => fitting.push(one),
+                Some((rule, why)) => {
+                    objections.push((rule, one.1.order(), format!("{} {why}", one.0)))
+                }
+            }
+        }
+        let is_meant = |image: &Image| wish.to.as_ref().is_some_and(|to| image.is_run_by(to));
+        let name_key = tiebeam_proto::natural::key;
+        fitting.sort_by_cached_key(|(_, one)| (is_meant(one), one.order(), name_key(&one.version)));
+        let wants_oldest = wish.to.as_deref() == Some("oldest");
+        let best = if wants_oldest { fitting.first() } else { fitting.last() };
+        match (best, objections.into_iter().max()) {
+            (Some(best), Some((Objection::Step, order, why)))
+                if !wants_oldest && order > best.1.order() =>
+            {
+                Ok((*best, Some(format!("then plan again: {why}"))))
+            }
+            (Some(best), _) => Ok((*best, None)),
+            (None, Some((rule, _, why)))
+                if named.is_some() || rule > Objection::Fit(Misfit::Target) =>
+            {
+                Err(format!("nearest: {why}"))
+            }
+            (None, _) => Err("no image names this target".to_owned()),
+        }
+    }
+
+    /// Why an image that fits is not written.
+    pub fn refusal(self, image: &Image, wish: &Wish) -> Option<String> {
+        let power = self.system.power.clone().unwrap_or_default();
+        let why = match self.compare(image) {
+            _ if self.item.is_fixed => "the BMC cannot update this target",
+            _ if !image.needs.power.is_empty() && !image.needs.power.contains(&power) => {
+                &format!("the power is {power}; the image needs {}", image.needs.power.join(" or "))
+            }
+            Compared::Older if !wish.older => "the image is older; `older: true` allows that",
+            Compared::NoOrder if !wish.older => "the versions have no order; see `older: true`",
+            _ if !wish.no_way_back && self.way_back().is_none() => {
+                "no image of the running version is stored; `no_way_back: true` allows that"
+            }
+            _ => return None,
+        };
+        Some(why.to_owned())
+    }
+}
+
+/// A later one is nearer to being chosen.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Objection {
+    Fit(Misfit),
+    Version,
+    Tag,
+    Step,
+}

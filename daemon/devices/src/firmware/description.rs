@@ -1,0 +1,94 @@
+//! The fields of an image as people write them, and as packages for HPE's Firmware Action Service
+//! have them.
+
+use super::image::Image;
+use serde_json::{Value, json};
+use tiebeam_core::tree::merge_patch;
+
+/// An image in a package, before its file is read.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Description {
+    /// The image's name, if the description gives one.
+    pub name: Option<String>,
+    /// The file, from the description's folder.
+    pub file: String,
+    /// Checked by [`Image::read`].
+    pub fields: Value,
+}
+
+/// Reads a file with one description or a list of them.
+///
+/// # Errors
+/// Says what is wrong with the first bad one.
+pub fn read(bytes: &[u8]) -> Result<Vec<Description>, String> {
+    let text = tiebeam_proto::pem::text(bytes);
+    let mut all: Value = serde_json::from_str(&text).map_err(|why| format!("no JSON: {why}"))?;
+    match all.get_mut("images").map(Value::take).unwrap_or(all) {
+        Value::Array(list) if !list.is_empty() => list.into_iter().map(one).collect(),
+        single => Ok(vec![one(single)?]),
+    }
+}
+
+fn one(given: Value) -> Result<Description, String> {
+    let own = if given["firmwareVersion"].is_null() { given } else { translate(&given) };
+    let mut fields = merge_patch(None, &own);
+    let map = fields.as_object_mut().filter(|map| map.contains_key("version"));
+    let map = map.ok_or("`version` is missing")?;
+    let mut text = |key: &str| Some(map.remove(key)?.as_str()?.to_owned());
+    let (name, file) = (text("name"), text("file").ok_or("`file` must name the image's file")?);
+    normalise(&mut fields);
+    Image::read(&fields).map_err(|error| error.message)?;
+    Ok(Description { name, file, fields })
+}
+
+/// Takes `ids: 159` for `["159"]`, and `power: [on]`, which YAML reads as true, for `["on"]`.
+pub fn normalise(fields: &mut Value) {
+    let lists = ["fits/ids", "fits/makers", "fits/models", "fits/targets", "tags", "needs/power"];
+    for place in lists {
+        let Some(list) = fields.pointer_mut(&format!("/{place}")) else { continue };
+        let text = |item: Value| match item {
+            Value::Bool(is_on) => json!(if is_on { "on" } else { "off" }),
+            Value::Number(number) => json!(number.to_string()),
+            Value::String(word) if place == "needs/power" => json!(word.to_lowercase()),
+            other => other,
+        };
+        *list = match list.take() {
+            Value::Null => Value::Null,
+            Value::Array(items) => items.into_iter().map(text).collect(),
+            single => json!([text(single)]),
+        };
+    }
+}
+
+fn translate(given: &Value) -> Value {
+    let filled = |key: &str| given[key].as_str().filter(|text| !text.is_empty());
+    let targets = given.get("targets").unwrap_or(&given["target"]);
+    let words = targets.to_string().to_lowercase();
+    let signs =
+        [("bmc", "bmc"), ("ilo", "bmc"), ("bios", "bios"), ("rom", "bios"), ("cpld", "cpld")];
+    let component = signs.iter().find(|(sign, _)| words.contains(sign)).map(|(_, name)| *name);
+    let restart = match (given["needManualReboot"].as_bool(), filled("forceResetType")) {
+        (Some(false), _) | (None, None) => None,
+        _ if component == Some("bmc") => Some("bmc"),
+        (_, Some("PowerCycle" | "ForceOff")) => Some("cold"),
+        _ => Some("host"),
+    };
+    json!({
+        "file": given["fileName"],
+        "component": component,
+        "version": given["firmwareVersion"],
+        "order": filled("semanticFirmwareVersion"),
+        "tags": given["tags"],
+        "fits": {
+            // The packages say "intel" where BMCs say "Intel Corporation".
+            "makers": filled("manufacturer").map(|maker| format!("{maker}*")),
+            "models": given["models"],
+            "ids": given["softwareIds"],
+            "targets": targets,
+        },
+        "needs": given.get("allowableDeviceStates").map(|states| json!({"power": states})),
+        "restart": restart,
+        "wait_s": given["waitTimeBeforeManualRebootSeconds"],
+        "settle_s": given["waitTimeAfterRebootSeconds"],
+    })
+}

@@ -1,0 +1,218 @@
+//! One firmware file and what it fits. `daemon/docs/firmware.md` has the table of fields.
+
+use super::inventory::Item;
+use super::version::Order;
+use crate::entry::{Identity, read_fields};
+use crate::registry::entries;
+use crate::select;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_core::Tree;
+use tiebeam_proto::RpcError;
+
+/// The tag of images and updates that name none.
+pub const DEFAULT_TAG: &str = "default";
+
+/// Images by name.
+pub type Images = BTreeMap<String, Image>;
+
+/// An entry below `firmware/images`.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[expect(missing_docs, reason = "the manual has the table of fields")]
+pub struct Image {
+    pub component: Component,
+    pub file: File,
+    fits: Fits,
+    pub needs: Needs,
+    order: Option<String>,
+    pub restart: Option<Restart>,
+    pub settle_s: u16,
+    tags: Vec<String>,
+    pub version: String,
+    pub wait_s: u16,
+}
+
+/// Kinds of targets, in the order in which a machine is updated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "the words are those of the field")]
+pub enum Component {
+    Bmc,
+    Bios,
+    Cpld,
+    Raid,
+    Nic,
+    Backplane,
+    Psu,
+    #[default]
+    Other,
+}
+
+/// What makes written firmware run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Restart {
+    /// Nothing is needed.
+    None,
+    /// A restart of the BMC.
+    Bmc,
+    /// Any restart of the machine.
+    Host,
+    /// Off and on.
+    Cold,
+    /// Off and on at the outlets.
+    Outlet,
+}
+
+/// The bytes of an image.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct File {
+    /// As the maker calls the file. Some BMCs go by its ending.
+    pub name: String,
+    /// The size.
+    pub bytes: u64,
+    /// In hex.
+    pub sha256: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Fits {
+    ids: Vec<String>,
+    makers: Vec<String>,
+    models: Vec<String>,
+    targets: Vec<String>,
+}
+
+/// What a machine must be like.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Needs {
+    /// The power states that allow the update; empty for any.
+    pub power: Vec<String>,
+    /// The oldest version from which one step leads to the image.
+    pub from: Option<String>,
+}
+
+/// The rule that leaves an image out. A later one is nearer to fitting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(missing_docs, reason = "each is a list of `fits`")]
+pub enum Misfit {
+    Target,
+    Maker,
+    Id,
+    Model,
+}
+
+/// The stored images.
+pub fn images(config: &Tree) -> Images {
+    entries(config, &["firmware", "images"])
+}
+
+/// Whether one of the patterns fits, case and outer blanks aside.
+pub fn is_matched(patterns: &[String], text: &str) -> bool {
+    let plain = |text: &str| text.trim().to_lowercase();
+    patterns.iter().any(|pattern| select::fits(&plain(pattern), &plain(text)))
+}
+
+impl Image {
+    /// Reads and checks fields.
+    ///
+    /// # Errors
+    /// Names the field.
+    pub fn read(fields: &Value) -> Result<Image, RpcError> {
+        let is_number = |at: &&str| fields.pointer(&format!("/{at}")).is_some_and(Value::is_number);
+        if let Some(field) = ["version", "order", "needs/from"].into_iter().find(is_number) {
+            return Err(RpcError::invalid(field, "put it in quotes: as a number, 1.10 is 1.1"));
+        }
+        let image: Image = read_fields(fields)?;
+        let (Fits { ids, makers, models, targets }, needs) = (&image.fits, &image.needs);
+        let names_machines = !(targets.is_empty() || makers.is_empty() && models.is_empty());
+        let is_ordered = |text: &Option<String>| text.iter().all(|text| Order::of(text).is_some());
+        let rules = [
+            (!image.version.trim_matches([' ', '*']).is_empty(), "version", "it is missing"),
+            (!ids.is_empty() || names_machines, "fits", "give `ids`, or `targets` and `models`"),
+            (is_ordered(&image.order), "order", "give a dotted number such as 1.15.2"),
+            (is_ordered(&needs.from), "needs", "`from` is a dotted number such as 1.8.0"),
+            (needs.power.iter().all(|p| p == "on" || p == "off"), "needs", "`power` has on, off"),
+        ];
+        let broken = rules.into_iter().find(|(holds, ..)| !holds);
+        broken.map_or(Ok(image), |(_, field, why)| Err(RpcError::invalid(field, why)))
+    }
+
+    /// Whether a device that says this text runs the image.
+    pub fn is_run_by(&self, text: &str) -> bool {
+        let (version, text) = (self.version.trim(), text.trim());
+        version.strip_suffix('*').map_or(version == text, |start| text.starts_with(start))
+    }
+
+    /// What images are compared by.
+    pub fn order(&self) -> Option<Order> {
+        Order::of(self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')))
+    }
+
+    /// The image's own restart, or that of its component.
+    pub fn restart(&self) -> Restart {
+        self.restart.unwrap_or(match self.component {
+            Component::Bmc => Restart::Bmc,
+            Component::Psu | Component::Other => Restart::None,
+            _ => Restart::Host,
+        })
+    }
+
+    /// Whether the update takes the machine down.
+    pub fn restarts_host(&self) -> bool {
+        self.restart() >= Restart::Host
+    }
+
+    /// The tags, or the default.
+    pub fn tags(&self) -> impl Iterator<Item = &str> {
+        self.tags.iter().map(String::as_str).chain(self.tags.is_empty().then_some(DEFAULT_TAG))
+    }
+
+    /// Why the image is not for this item of this machine.
+    pub fn misfit(&self, is: &Identity, item: &Item) -> Option<Misfit> {
+        let Fits { ids, makers, models, targets } = &self.fits;
+        let by_id = item.software_id.as_ref().filter(|_| !ids.is_empty());
+        let by_id = by_id.map(|id| is_matched(ids, id));
+        let lacks = |patterns: &[String], fact: &Option<String>| {
+            !patterns.is_empty() && !is_matched(patterns, fact.as_deref().unwrap_or_default())
+        };
+        match by_id {
+            Some(true) if targets.is_empty() => None,
+            _ if !item.is_named_by(targets) => Some(Misfit::Target),
+            Some(fits) => (!fits).then_some(Misfit::Id),
+            None if makers.is_empty() && models.is_empty() => Some(Misfit::Id),
+            None if lacks(makers, &is.maker) => Some(Misfit::Maker),
+            None => lacks(models, &is.model).then_some(Misfit::Model),
+        }
+    }
+
+    /// A misfit in words.
+    pub fn explain(&self, misfit: Misfit, is: &Identity, item: &Item) -> String {
+        let (rule, wanted, found) = match misfit {
+            Misfit::Target => ("target", &self.fits.targets, Some(&item.target)),
+            Misfit::Maker => ("maker", &self.fits.makers, is.maker.as_ref()),
+            Misfit::Id => ("software id", &self.fits.ids, item.software_id.as_ref()),
+            Misfit::Model => ("model", &self.fits.models, is.model.as_ref()),
+        };
+        format!("is for the {rule} {}, not {}", wanted.join(" or "), found.map_or("none", |f| f))
+    }
+
+    /// Whether both images are one release for the same things, whatever their files.
+    pub fn is_twin(&self, other: &Image) -> bool {
+        let meet = |a: &[String], b: &[String]| b.iter().any(|text| is_matched(a, text));
+        let (own, their) = (&self.fits, &other.fits);
+        // Builds often differ behind the number, so only an order that somebody gave proves equality.
+        let is_release = self.version == other.version
+            || self.order.as_ref().or(other.order.as_ref()).is_some()
+                && self.order() == other.order();
+        is_release
+            && self.component == other.component
+            && self.tags().any(|tag| other.tags().any(|theirs| tag == theirs))
+            && (own.targets == their.targets || meet(&own.targets, &their.targets))
+            && (meet(&own.models, &their.models) || meet(&own.ids, &their.ids))
+    }
+}

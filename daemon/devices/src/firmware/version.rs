@@ -1,0 +1,77 @@
+//! The order in a version's text. Few makers write semantic versions, and most write some number.
+
+/// A dotted number and its build.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Order {
+    /// Without zeros at the end, so that 20 equals 20.0.0.
+    numbers: Vec<u64>,
+    build: Option<u64>,
+}
+
+/// Whether a device says by this text that nothing is installed.
+pub fn is_absent(text: &str) -> bool {
+    ["", "undefined", "n/a", "na"].contains(&text.trim().to_lowercase().as_str())
+}
+
+/// The first word of a text, and the rest.
+fn word(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c: char| !c.is_alphanumeric()).unwrap_or(text.len()))
+}
+
+/// The number behind `mark` and the rest, if the whole word there is a number.
+fn number_after(text: &str, mark: char) -> Option<(u64, &str)> {
+    let (digits, rest) = word(text.strip_prefix(mark)?);
+    Some((digits.parse().ok()?, rest))
+}
+
+impl Order {
+    /// The first dotted number of a text. A number without a dot counts only as the whole text.
+    pub fn of(text: &str) -> Option<Order> {
+        let text = text.trim();
+        let gaps = text.match_indices(|c: char| !c.is_alphanumeric());
+        let mut starts = [0].into_iter().chain(gaps.map(|(at, gap)| at + gap.len()));
+        starts.find_map(|start| {
+            let (first, mut rest) = word(&text[start..]);
+            let mut numbers = vec![first.strip_prefix(['v', 'V']).unwrap_or(first).parse().ok()?];
+            while let Some((number, behind)) = number_after(rest, '.') {
+                numbers.push(number);
+                rest = behind;
+            }
+            if numbers.len() == 1 && first != text {
+                return None;
+            }
+            while numbers.pop_if(|last| *last == 0).is_some() {}
+            Some(Order { numbers, build: number_after(rest, '-').map(|(build, _)| build) })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_build_comes_after_none_and_before_the_next_number() {
+        let rising = ["3.9", "20", "20.03.0-11", "20.3.4", "20.3.4-3", "20.3.4-24", "20.3.5"];
+        let orders = rising.map(|text| Order::of(text).unwrap());
+        assert!(orders.is_sorted_by(|a, b| a < b), "{orders:?}");
+    }
+
+    #[test]
+    fn the_first_dotted_number_is_read() {
+        for (text, numbers, build) in [
+            ("nc.1.6.19-5-release.arm.2022-02-25T01:38:09+00:00.d20", vec![1, 6, 19], Some(5)),
+            ("A43 v2.52 (10/29/2021)", vec![2, 52], None),
+            ("SE5C620.86B.02.01.0008.C0001.0319", vec![2, 1, 8], None),
+            ("94.02.4B.00.01", vec![94, 2], None),
+            ("9.1.0 Build 27", vec![9, 1], None),
+            ("ex425.bios–1.6.3", vec![1, 6, 3], None),
+            (" 20 ", vec![20], None),
+        ] {
+            assert_eq!(Order::of(text), Some(Order { numbers, build }), "{text}");
+        }
+        for text in ["C27", "0x0D", "4.0a", "ff", "", "99999999999999999999.1"] {
+            assert_eq!(Order::of(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! A claim on a device: a person's, or that of a job which has taken the machine out of service.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use tiebeam_core::Tree;
+
+/// The field `held`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// Without `job`, the one user who may still act.
+    pub by: String,
+    /// In that user's words.
+    pub why: String,
+    /// The job whose parts alone may act.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<String>,
+    /// What `device_return` takes back. Noted before it is done.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub undo: BTreeSet<Undo>,
+    /// `up`, `on` or `off`: what `device_return` waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub was: Option<String>,
+    /// The person's hold that comes back afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub over: Option<Box<Hold>>,
+}
+
+/// A way in which a machine was taken out of service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Undo {
+    /// Maintenance mode.
+    Vcenter,
+    /// A drain.
+    Scheduler,
+    /// The member is suspended.
+    Node,
+}
+
+impl Hold {
+    /// The hold on a device.
+    pub fn on(config: &Tree, device: &str) -> Option<Hold> {
+        serde_json::from_value(config.at(&["devices", device, "held"])?.to_value()).ok()
+    }
+
+    /// The part of the hold that a person made.
+    pub fn personal(&self) -> Option<&Hold> {
+        if self.job.is_some() { self.over.as_deref() } else { Some(self) }
+    }
+
+    /// Whether a job of this user may act, which may be a part of `whole`.
+    pub fn admits(&self, user: &str, whole: Option<&str>) -> bool {
+        self.job.as_deref().map_or(self.by == user, |job| Some(job) == whole)
+    }
+}
+
+impl std::fmt::Display for Hold {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "held by {}: {}", self.by, crate::cell::line(&self.why))?;
+        self.job.iter().try_for_each(|job| write!(out, " (job {job})"))
+    }
+}

@@ -1,0 +1,69 @@
+//! A vCenter, and the devices that are its hosts.
+
+use crate::address::Address;
+use crate::entry::{Bmc, Device, Entry, Identity, Pins, Target};
+use crate::registry::{Registry, find};
+use serde::{Deserialize, Serialize};
+use tiebeam_proto::RpcError;
+
+/// An entry below `vcenters`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Vcenter {
+    /// A name or IP address, perhaps with a port.
+    pub address: String,
+    /// The name of the login.
+    pub credential: String,
+    /// SHA-256 of the public key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pin: Option<String>,
+}
+
+/// A host as its vCenter sees it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Host {
+    /// vCenter's name.
+    pub name: String,
+    /// UUID and serial number.
+    pub is: Identity,
+    /// Whether vCenter reaches the host.
+    pub is_connected: bool,
+    /// Whether the host is in maintenance mode.
+    pub is_in_maintenance: bool,
+    /// The virtual machines that run there; only if this one host was asked for, as is all below.
+    pub guests: Vec<String>,
+    /// The task that moves the host into maintenance mode.
+    pub entering: Option<String>,
+    /// Why the newest such task failed.
+    pub failure: Option<String>,
+}
+
+impl Registry {
+    /// A vCenter in the form of a device: the probe reaches it like a BMC, by a pinned key.
+    ///
+    /// # Errors
+    /// Names `field`, or the vCenter's own field that is wrong.
+    pub fn vcenter(&self, field: &str, name: &str) -> Result<Device, RpcError> {
+        let Vcenter { address, credential, pin } =
+            find(&self.vcenters, (field, "vCenter"), name)?.clone();
+        find(&self.credentials, ("credential", "credential"), &credential)?;
+        let address = Address::parse(&address).map_err(|why| RpcError::invalid("address", why))?;
+        let (address, credential) = (address.or_port(Some(443)), Some(credential));
+        let bmc = Some(Bmc { address, credential, ..Bmc::default() });
+        let pins = Pins { bmc: pin, ..Pins::default() };
+        let target = Target { name: name.to_owned(), bmc, pins, ..Target::default() };
+        Ok(Device { entry: Entry::default(), target })
+    }
+
+    /// The vCenter and the host's name in the field `host`.
+    ///
+    /// # Errors
+    /// Names that field.
+    pub fn host(&self, host: &str) -> Result<(Device, String), RpcError> {
+        let parts = host.split_once('/').filter(|(_, name)| !name.is_empty());
+        let (vcenter, name) =
+            parts.ok_or_else(|| RpcError::invalid("host", "give VCENTER/HOST"))?;
+        Ok((self.vcenter("host", vcenter)?, name.to_owned()))
+    }
+}

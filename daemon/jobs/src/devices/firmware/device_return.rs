@@ -1,0 +1,161 @@
+//! `device_return`: the one way back into service, after success, failure, cancel and crash alike.
+//!
+//! The job does not take the lock of acts. While the job waits for the next update of its machine,
+//! that update's parts would queue behind it for ever. The hold keeps acts away instead.
+
+use super::look::{self, Seen};
+use super::options::{self, CALL, DEVICE};
+use super::service::{self, STALL_LOOKS};
+use super::wait::Wait;
+use crate::devices::act::call::Call;
+use crate::devices::act::drain;
+use crate::devices::act::machine::{ASIDE, Machine, Sent};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::State;
+use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::path::path;
+use tiebeam_devices::act::{Draining, Power, Step};
+use tiebeam_devices::firmware::inventory::Depth;
+use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, DARK_LOOKS};
+use tiebeam_devices::hold::{Hold, Undo};
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_return",
+        summary: "Bring a held machine back into service",
+        description: "Waits until the BMC is at rest and the machine is as it was. Then ends its \
+                      maintenance mode, drain, suspension and hold. The master starts this after \
+                      each update. Returns `{result, versions, undone}`.",
+        params: &[
+            DEVICE,
+            Param::may("force", Type::Bool, "although it is not at rest; needs a reason; false"),
+            Param::may("after", Type::JobId, "only if the hold is that of this job"),
+        ],
+        examples: &[r#"{"device": "web-04"}"#],
+        locks: options::service_locks,
+        state_check: |state, _, params| options::device(state, params).map(drop),
+        deadline_s: Some(86_400),
+        ..options::ACT
+    },
+    run: |run| Box::pin(device_return(run)),
+};
+
+async fn device_return(run: Run) -> Result<Value, JobError> {
+    let (registry, device) = options::device(&run.state(), run.params())?;
+    let call = Call { is_forced: run.flag("force", false), ..CALL.clone() };
+    let machine = Machine::new(&run, &registry, &call, &device);
+    call.check_reason(machine.job()?.record.reason.as_deref())?;
+    let is_meant =
+        |hold: &&Hold| run.text("after").is_none_or(|job| hold.job.as_deref() == Some(job));
+    let Some(hold) = device.entry.held.as_ref().filter(is_meant) else {
+        return Ok(json!({"result": "not held"}));
+    };
+    let mut versions = machine.decided("rested", until_rested(&machine, hold, true)).await?;
+    if versions.is_none() {
+        machine.send("on", (Step::Power(Power::On), ASIDE), machine.actor()).await?;
+        versions = machine.decided("started", until_rested(&machine, hold, false)).await?;
+    }
+    let mut undone = Vec::new();
+    for step in &hold.undo {
+        match Box::pin(undo(&machine, *step)).await {
+            Err(JobError::Failed(why)) if call.is_forced => run.warn(why),
+            ended => undone.push(ended.and(Ok(step))?),
+        }
+    }
+    // Nobody else changes the hold of a job, so nothing is read that could have gone stale.
+    let at = path(&["devices", machine.name(), "held"]);
+    hold.over.as_ref().map_or_else(|| run.remove(&at), |person| run.set(&at, json!(person)))?;
+    Ok(json!({"result": "returned", "versions": versions, "undone": undone}))
+}
+
+fn versions(seen: &Seen) -> Value {
+    Value::from_iter(seen.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
+}
+
+/// The versions that run; `None` if the machine stays off and `may_start`.
+async fn until_rested(
+    machine: &Machine<'_>,
+    hold: &Hold,
+    may_start: bool,
+) -> Result<Option<Value>, JobError> {
+    let tell = |why: &str| format!("{}: {why}", machine.name());
+    let wait = Wait::new(machine);
+    while let Some(why) = machine.run.world().newest().taken(machine.name()) {
+        if machine.call.is_forced {
+            return Err(JobError::Declined(why));
+        }
+        wait.pause(0, &tell(&why)).await?;
+    }
+    let (wait, was) = (Wait::new(machine), hold.was.as_deref());
+    loop {
+        let why = match look::one(machine, Depth::Watch(None)).await? {
+            seen if machine.call.is_forced => {
+                return Ok(Some(seen.as_ref().map_or(json!({}), versions)));
+            }
+            Err(miss) if look::is_lasting(&miss) => return Err(JobError::Failed(miss.why)),
+            Err(miss) => miss.to_string(),
+            Ok(seen) => match seen.firmware.unrest() {
+                Some(why) => why,
+                None if matches!(was, Some("up" | "on")) && !seen.has_power("on") => {
+                    if may_start && seen.has_power("off") && wait.has_lasted(AGREEING_LOOKS) {
+                        return Ok(None);
+                    }
+                    "its power is not on".to_owned()
+                }
+                None if was == Some("up") && !machine.sight().await?.is_up() => {
+                    "it is not up".to_owned()
+                }
+                None => return Ok(Some(versions(&seen))),
+            },
+        };
+        if wait.has_lasted(DARK_LOOKS) {
+            return Err(JobError::Failed(why));
+        }
+        wait.pause(0, &tell(&why)).await?;
+    }
+}
+
+async fn undo(machine: &Machine<'_>, step: Undo) -> Result<(), JobError> {
+    match (step, &machine.device.entry) {
+        (Undo::Vcenter, entry) if entry.host.is_some() => {
+            machine.decided("connected", until_host(machine, false)).await?;
+            service::ask_vcenter(machine, "exit", false).await?;
+            machine.decided("exited", until_host(machine, true)).await
+        }
+        (Undo::Scheduler, entry) if entry.scheduler.is_some() => {
+            let answer = drain::change(machine, "resume", Draining::Resume).await?;
+            let failed = || JobError::Failed(format!("it is still drained: {}", answer.said));
+            (answer.sent == Sent::All).then_some(()).ok_or_else(failed)
+        }
+        (Undo::Node, entry) if entry.node.is_some() => {
+            let marks = entry.node.map(|node| State::node_path(node).child("suspended"));
+            marks
+                .filter(|at| machine.run.state().config.get(at).is_some())
+                .map_or(Ok(()), |at| machine.run.remove(&at))
+        }
+        _ => Err(JobError::Failed(format!("its entry no longer says how to undo {}", json!(step)))),
+    }
+}
+
+/// Waits until vCenter reaches the host again, and then perhaps until the host `serves`.
+async fn until_host(machine: &Machine<'_>, serves: bool) -> Result<(), JobError> {
+    let wait = Wait::new(machine);
+    loop {
+        let why = match service::host(machine).await? {
+            Some(Err(miss)) if look::is_lasting(&miss) || machine.call.is_forced => {
+                return Err(JobError::Failed(miss.why));
+            }
+            Some(Err(miss)) => miss.why,
+            Some(Ok(host)) if !host.is_connected => "vCenter does not reach the host".to_owned(),
+            Some(Ok(host)) if serves && (host.is_in_maintenance || host.entering.is_some()) => {
+                "vCenter keeps the host in maintenance mode".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        if wait.has_lasted(STALL_LOOKS) {
+            return Err(JobError::Failed(why));
+        }
+        wait.pause(50, &format!("{}: {why}", machine.name())).await?;
+    }
+}

@@ -1,0 +1,146 @@
+//! `firmware_full_update`: takes one machine out of service, and updates its targets in order.
+
+use super::options::{self, CALL, DEVICE, LIMIT_S, WEEK_S};
+use super::rows::Row;
+use super::service;
+use crate::devices::act::machine::Machine;
+use crate::world::{Bond, Part};
+use crate::{Job, JobError, Run};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_devices::firmware::image::Component;
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::{Outcome, RpcError};
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "firmware_full_update",
+        summary: "Update the targets of one machine; a part of firmware_update",
+        description: "Holds the machine, takes it out of service, and starts a firmware_flash for \
+                      each row. The master brings the machine back afterwards, by device_return. \
+                      Returns `{target: {result, job, why}}`.",
+        params: &options::with_handed_down::<12>(&[
+            DEVICE,
+            Param::must("rows", Type::List, "rows of a plan: {target, image, component, from}"),
+            Param::may("neighbours", Type::Lines, "the other devices behind its BMC"),
+        ]),
+        examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
+        locks: options::service_locks,
+        precheck: |params| rows(params).and(options::check(params)),
+        state_check: |state, _, params| options::device(state, params).map(drop),
+        deadline_s: Some(WEEK_S),
+        ..options::ACT
+    },
+    run: |run| Box::pin(firmware_full_update(run)),
+};
+
+/// How one target ended. This is recorded: the history may drop the part's own record.
+#[derive(Default, Serialize, Deserialize)]
+struct End {
+    result: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why: Option<String>,
+    /// The permit of which the part has counted a use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    permit: Option<u64>,
+}
+
+impl End {
+    fn of(record: &JobRecord) -> End {
+        let own = record.result.result_output.as_ref().and_then(|output| output["result"].as_str());
+        let result = own.unwrap_or(match record.outcome {
+            None => "running",
+            Some(Outcome::Indeterminate) => "unknown",
+            Some(_) => "declined",
+        });
+
+        End {
+            result: result.to_owned(),
+            job: Some(record.job.to_string()),
+            why: record.result.result_desc.clone(),
+            permit: record.permit().filter(|_| !record.commands.is_empty()),
+        }
+    }
+
+    fn unbegun(result: &str, why: impl ToString) -> End {
+        End { result: result.to_owned(), why: Some(why.to_string()), ..End::default() }
+    }
+
+    fn is_well(&self) -> bool {
+        ["updated", "already"].contains(&self.result.as_str())
+    }
+}
+
+fn rows(params: &Params) -> Result<Vec<Row>, RpcError> {
+    let rows = params.get("rows").and_then(|rows| Vec::<Row>::deserialize(rows).ok());
+    let is_whole = |row: &Row| row.image.is_some() && !row.target.is_empty();
+    let rows = rows.filter(|rows| !rows.is_empty() && rows.iter().all(is_whole));
+    let mut rows =
+        rows.ok_or_else(|| RpcError::invalid("rows", "give a list of {target, image}"))?;
+    rows.sort();
+    Ok(rows)
+}
+
+async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
+    let ((registry, device), rows) =
+        (options::device(&run.state(), run.params())?, rows(run.params())?);
+    let machine = Machine::new(&run, &registry, &CALL, &device);
+    let permits =
+        machine.job()?.needs.scope.iter().flat_map(|scope| scope.permits.clone()).collect();
+    let mut bond = Bond { goes_on: true, permits, paid: None };
+    let mut stop = Box::pin(service::take_out(&machine, &rows, &bond)).await.err().map(|error| {
+        let is_stopped = matches!(error.outcome(), Outcome::Cancelled | Outcome::Timeout);
+        (if is_stopped { "not_run" } else { "declined" }, error.to_string())
+    });
+    let mut ends = Vec::new();
+    for row in &rows {
+        let text = format!("{}: {} of {} targets done", machine.name(), ends.len(), rows.len());
+        run.progress(ends.len(), rows.len(), &text);
+        let end = match &stop {
+            Some((result, why)) => End::unbegun(result, why),
+            None => {
+                machine.decided(&format!("end {}", row.target), flash(&machine, row, &bond)).await?
+            }
+        };
+        // A BMC that may still write gets nothing more, whatever it writes.
+        if !end.is_well() && (row.component <= Component::Bios || end.result == "unknown") {
+            stop.get_or_insert(("not_run", format!("{} did not end well", row.target)));
+        }
+        bond.paid = bond.paid.or(end.permit);
+        ends.push((&row.target, end));
+    }
+    let output = Value::from_iter(ends.iter().map(|(target, end)| (*target, json!(end))));
+    let Some((target, first)) = ends.iter().find(|(_, end)| !end.is_well()) else {
+        return Ok(output);
+    };
+    let has = |result: &str| ends.iter().any(|(_, end)| end.result == result);
+    let outcome = match () {
+        () if has("unknown") => Outcome::Indeterminate,
+        () if has("failed") || has("updated") || has("running") => Outcome::Failed,
+        () => Outcome::Declined,
+    };
+    let text = format!("{target}: {}", first.why.as_ref().unwrap_or(&first.result));
+    Err(JobError::Partly { outcome, text, output })
+}
+
+async fn flash(machine: &Machine<'_>, row: &Row, bond: &Bond) -> Result<End, JobError> {
+    let own = json!({"device": machine.name(), "target": row.target, "image": row.image, "from": row.from});
+    let part = Part {
+        job: "firmware_flash",
+        params: options::hand_down(machine.run.params(), own),
+        key: format!("flash {}", row.target),
+        deadline_s: 2 * LIMIT_S.1,
+        bond: bond.clone(),
+    };
+    Ok(match machine.run.world().part(part).await {
+        Ok(record) => End::of(&record),
+        Err(error @ (JobError::Cancelled(_) | JobError::Timeout(_))) => {
+            End::unbegun("not_run", error)
+        }
+        Err(error @ JobError::Indeterminate(_)) => End::unbegun("unknown", error),
+        Err(error) => End::unbegun("declined", error),
+    })
+}

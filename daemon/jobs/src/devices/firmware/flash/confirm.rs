@@ -1,0 +1,90 @@
+//! The end of an update: the machine is back, and three looks agree on its version.
+
+use super::super::look::Seen;
+use super::operation::Operation;
+use super::restart;
+use crate::JobError;
+use tiebeam_devices::act::{Power, Step};
+use tiebeam_devices::firmware::inventory::Phase;
+use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, LAG_LOOKS, Runs};
+
+/// The version and the BMC's last words; `None` if the machine stays without power.
+type Read = Option<(Runs, Option<String>)>;
+
+/// The image's version as the machine says it.
+pub async fn confirm(operation: &Operation<'_>) -> Result<String, JobError> {
+    let mut found = operation.machine.decided("runs", read(operation, true)).await?;
+    if found.is_none() {
+        restart::request(operation, "revive", Step::Power(Power::On)).await?;
+        found = operation.machine.decided("runs-revived", read(operation, false)).await?;
+    }
+    match found {
+        Some((Runs::New(version), _)) => Ok(version),
+        Some((Runs::Old, said)) => {
+            let said = said.map(|said| format!("; the BMC says: {said}")).unwrap_or_default();
+            Err(JobError::Failed(format!(
+                "the version is still {}{said}",
+                operation.before.item.version
+            )))
+        }
+        Some((Runs::Other(what), _)) => Err(JobError::Indeterminate(what)),
+        None => Err(JobError::Indeterminate("its power stays off".to_owned())),
+    }
+}
+
+fn should_be_on(operation: &Operation<'_>) -> bool {
+    operation.was_down || operation.before.seen.has_power("on")
+}
+
+/// Why a look proves nothing yet. Only the boot id tells that a machine with a login has restarted.
+async fn doubt(operation: &Operation<'_>, seen: &Seen) -> Result<Option<String>, JobError> {
+    if should_be_on(operation) && !seen.has_power("on") {
+        return Ok(Some("its power is not on".to_owned()));
+    }
+    if operation.before.sight.is_up() {
+        let sight = operation.machine.sight().await?;
+        if !sight.is_up() {
+            return Ok(Some("it is not up".to_owned()));
+        }
+        if operation.old_boot.is_some() && sight.boot == operation.old_boot {
+            return Ok(Some("its boot id is the one from before the restart".to_owned()));
+        }
+    }
+    Ok(seen.firmware.unrest())
+}
+
+async fn read(operation: &Operation<'_>, may_revive: bool) -> Result<Read, JobError> {
+    let (wait, mut powered) = (operation.wait(), operation.wait());
+    let (mut last, mut agreeing, mut steady) = (None, 0, operation.wait());
+    loop {
+        let seen = operation.see().await?;
+        let tasks = &seen.firmware.tasks;
+        // Some BMCs keep the machine off while they write.
+        if !seen.has_power("off") || tasks.iter().any(|task| task.phase == Phase::Running) {
+            powered = operation.wait();
+        } else if may_revive && should_be_on(operation) && powered.has_lasted(AGREEING_LOOKS) {
+            return Ok(None);
+        }
+        let doubt = doubt(operation, &seen).await?;
+        let runs = operation.runs(&seen).filter(|_| doubt.is_none());
+        if runs != last {
+            (last, agreeing, steady) = (runs.clone(), 0, operation.wait());
+        }
+        let Some(runs) = runs else {
+            operation
+                .pause(wait, 75, doubt.as_deref().unwrap_or("its BMC lists no version"))
+                .await?;
+            continue;
+        };
+        agreeing += 1;
+        let is_sure = matches!(runs, Runs::New(_)) || steady.has_lasted(LAG_LOOKS);
+        if is_sure && agreeing >= AGREEING_LOOKS && steady.has_lasted_s(operation.image.settle_s) {
+            let own = tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref());
+            return Ok(Some((runs, own.map(|task| task.said.clone()))));
+        }
+        let apart = operation.wait();
+        while !apart.has_lasted(1) {
+            operation.pause(apart, 90, "its version is being confirmed").await?;
+        }
+    }
+}

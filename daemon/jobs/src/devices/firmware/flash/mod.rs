@@ -1,0 +1,112 @@
+//! One image on one target: a few requests of a second each, and looks in between.
+//!
+//! The job looks `before`, has the BMC `write` the image, `restart`s what needs that, and has the
+//! version `confirm`ed. The `operation` is what these steps share.
+
+mod before;
+mod confirm;
+mod operation;
+mod restart;
+mod write;
+
+pub use before::first_look;
+
+use super::options::{self, CALL, LIMIT_S};
+use super::stored;
+use crate::devices::act::machine::{GAVE_UP, Machine, RESTORING, Sent};
+use crate::{JobError, Run};
+use operation::Operation;
+use serde_json::{Value, json};
+use tiebeam_devices::act::{Step, Update};
+use tiebeam_devices::firmware::image::Restart;
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::Outcome;
+
+/// The function of `firmware_flash`.
+pub async fn run(run: Run) -> Result<Value, JobError> {
+    let (mut registry, device) = options::device(&run.state(), run.params())?;
+    let image = stored::image(&run.state(), run.params())?;
+    if image.restart() == Restart::Outlet {
+        registry = Registry::of(&run.state().config).around(&device);
+    }
+    let machine = Machine::new(&run, &registry, &CALL, &device);
+    let mut output = json!({"to": image.version});
+    let ended = async {
+        let ends_s =
+            machine.mark("began").await? + run.int("limit_s").map_or(LIMIT_S.0, i64::unsigned_abs);
+        let before = machine.decided("before", before::look(&machine, &image)).await?;
+        output["from"] = json!(before.item.version);
+        if image.is_run_by(&before.item.version) && !run.flag("same", false) {
+            return Ok("already");
+        }
+        let mut operation = Operation::new(&machine, &image, before, ends_s);
+        let ended = match Box::pin(steps(&mut operation)).await {
+            Ok(version) => Ok(output["to"] = json!(version)),
+            Err(error) => Err(settle(&operation, error).await?),
+        };
+        (output["task"], output["attempts"]) = (json!(operation.task), json!(operation.attempts));
+        ended.and(Ok("updated"))
+    };
+    let error: JobError = match ended.await {
+        Ok(result) => {
+            output["result"] = json!(result);
+            return Ok(output);
+        }
+        Err(error) => error,
+    };
+    let (outcome, result) = match (error.outcome(), machine.job()?.has_acted()) {
+        (Outcome::Indeterminate, true) => (Outcome::Indeterminate, "unknown"),
+        (_, true) => (Outcome::Failed, "failed"),
+        (stop @ (Outcome::Cancelled | Outcome::Timeout), _) => (stop, "not_run"),
+        (Outcome::Conflict, _) => (Outcome::Conflict, "declined"),
+        _ => (Outcome::Declined, "declined"),
+    };
+    output["result"] = json!(result);
+    Err(JobError::Partly { outcome, text: error.to_string(), output })
+}
+
+async fn steps(operation: &mut Operation<'_>) -> Result<String, JobError> {
+    Box::pin(write::write(operation)).await?;
+    Box::pin(restart::restart(operation)).await?;
+    let version = Box::pin(confirm::confirm(operation)).await?;
+    operation.may_write = false;
+    if let Err(error) = Box::pin(restart::leave_as_found(operation)).await {
+        operation.machine.run.warn(error.to_string());
+    }
+    Ok(version)
+}
+
+/// The end of a job that cannot go on, by what the BMC may still do with the image.
+async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, JobError> {
+    let machine = operation.machine;
+    let is_definite = matches!(error.outcome(), Outcome::Failed | Outcome::Declined);
+    if !operation.may_write || is_definite && !operation.is_staged {
+        return Ok(error);
+    }
+    let is_stopped = machine.run.to_stop().is_some();
+    // No later run may restart a machine for an image that was withdrawn.
+    let (_, why): (Outcome, String) =
+        machine.decided(GAVE_UP, async { Ok((error.outcome(), error.to_string())) }).await?;
+    let mut said = "it named no task".to_owned();
+    if let Some(task) =
+        operation.task.clone().filter(|_| operation.is_staged || is_stopped && !operation.was_down)
+    {
+        let step = Step::Update(Update::Withdraw { task });
+        let answer = machine.send("withdraw", (step, RESTORING), machine.actor()).await?;
+        if answer.sent == Sent::All {
+            return Ok(JobError::Failed(format!(
+                "{why}; the task that waited in the BMC is deleted"
+            )));
+        }
+        said = operation::receipt(&answer).said;
+    }
+    Ok(JobError::Indeterminate(match operation.is_staged {
+        true => {
+            format!("{why}; the next restart will write the image, since the BMC keeps it ({said})")
+        }
+        false if is_stopped => {
+            format!("{why}; the BMC goes on, and device_return tells what came of it")
+        }
+        false => why,
+    }))
+}

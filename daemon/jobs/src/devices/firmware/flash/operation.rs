@@ -1,0 +1,177 @@
+//! What the steps of one update share: how far it has come, its limit, and its looks.
+
+use super::super::look::{self, Seen};
+use super::super::wait::Wait;
+use super::before::Before;
+use crate::JobError;
+use crate::devices::act::machine::{Answer, Machine};
+use crate::devices::act::{members, rules};
+use crate::world::{Bond, Part};
+use serde_json::json;
+use tiebeam_devices::act::Receipt;
+use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::firmware::image::{Component, Image};
+use tiebeam_devices::firmware::inventory::Depth;
+use tiebeam_devices::firmware::verdict::{DARK_LOOKS, Runs};
+use tiebeam_devices::order::Question;
+
+/// The key of the BMC's new pin.
+const REPIN_KEY: &str = "repin";
+
+/// One update. Every run of the job comes to the same fields, from what is recorded.
+pub struct Operation<'a> {
+    /// The device.
+    pub machine: &'a Machine<'a>,
+    /// What is written.
+    pub image: &'a Image,
+    /// The first look.
+    pub before: Before,
+    /// The task that the BMC named in its answer, which is certainly ours.
+    pub task: Option<String>,
+    /// One line for each attempt that wrote nothing.
+    pub attempts: Vec<String>,
+    /// Whether the BMC may have the image.
+    pub may_write: bool,
+    /// Whether the image waits in the BMC for a restart.
+    pub is_staged: bool,
+    /// Whether the job has seen the machine go down.
+    pub was_down: bool,
+    /// The boot id that has to go.
+    pub old_boot: Option<String>,
+    ends_s: u64,
+}
+
+/// What the BMC answered to a request.
+pub fn receipt(answer: &Answer) -> Receipt {
+    serde_json::from_str(&answer.output)
+        .unwrap_or_else(|_| Receipt { said: answer.said.clone(), ..Receipt::default() })
+}
+
+impl<'a> Operation<'a> {
+    /// An update that must be over at this second of cluster time.
+    pub fn new(machine: &'a Machine<'a>, image: &'a Image, before: Before, ends_s: u64) -> Self {
+        let (may_write, is_staged, was_down) = (false, false, false);
+        Operation {
+            machine,
+            image,
+            before,
+            task: None,
+            attempts: Vec::new(),
+            may_write,
+            is_staged,
+            was_down,
+            old_boot: None,
+            ends_s,
+        }
+    }
+
+    /// A wait that begins now.
+    pub fn wait(&self) -> Wait<'a> {
+        Wait::new(self.machine)
+    }
+
+    /// Pauses in a state, unless the limit is over.
+    pub async fn pause(&self, wait: Wait<'_>, percent: u8, state: &str) -> Result<(), JobError> {
+        if self.machine.now_s() >= self.ends_s {
+            return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
+        }
+        wait.pause(
+            percent,
+            &format!("{} {}: {state}", self.machine.name(), self.before.item.target),
+        )
+        .await
+    }
+
+    /// What a look shows of the target.
+    pub fn runs(&self, seen: &Seen) -> Option<Runs> {
+        Runs::of(self.image, &self.before.item.target, &self.before.seen.firmware, &seen.firmware)
+    }
+
+    /// The member that is to send a request, once the rules allow that.
+    pub async fn actor(&self, takes_down: bool) -> Result<u32, JobError> {
+        members::leave_office(self.machine).await?;
+        if takes_down {
+            members::take_turn(self.machine).await?;
+        }
+        let actor = self.machine.actor().await?;
+        self.machine.go_on().and(rules::check_hold(self.machine)).and(Ok(actor))
+    }
+
+    /// The BMC's new pin, if the job has taken one.
+    pub fn new_pin(&self) -> Option<String> {
+        Some(self.machine.run.world().recorded(REPIN_KEY)?.as_str()?.to_owned())
+    }
+
+    fn with_pin(&self, pin: Option<String>) -> Device {
+        let mut device = self.machine.device.clone();
+        device.target.pins.bmc = pin;
+        device
+    }
+
+    /// The next look that the BMC answers.
+    pub async fn see(&self) -> Result<Seen, JobError> {
+        let (Machine { run, registry, call, device, .. }, wait) = (self.machine, self.wait());
+        loop {
+            let pinned = self.with_pin(self.new_pin().or(device.target.pins.bmc.clone()));
+            let machine = Machine::new(run, registry, call, &pinned);
+            let mut miss = match look::one(&machine, Depth::Watch(self.task.clone())).await? {
+                Ok(seen) => return self.keep_pin().await.and(Ok(seen)),
+                Err(miss) => miss,
+            };
+            if miss.fault == Fault::Changed && self.may_repin() {
+                let Some(next) = self.repin().await? else { continue };
+                miss = next;
+            }
+            if look::is_lasting(&miss) || wait.has_lasted(DARK_LOOKS) {
+                return Err(JobError::Indeterminate(format!("nothing can be read: {miss}")));
+            }
+            self.pause(wait, 70, &format!("its BMC is away ({miss})")).await?;
+        }
+    }
+
+    fn may_repin(&self) -> bool {
+        let entry = &self.machine.device.entry;
+        entry.repin.is_some()
+            && entry.is.uuid.as_ref().or(entry.is.serial.as_ref()).is_some()
+            && self.image.component == Component::Bmc
+            && self.may_write
+            && self.new_pin().is_none()
+    }
+
+    /// Takes the BMC's new key if the same machine answers, or says why not.
+    async fn repin(&self) -> Result<Option<Miss>, JobError> {
+        let (Machine { run, registry, call, device, .. }, mut unpinned) =
+            (self.machine, self.with_pin(None));
+        unpinned.target.ssh = None;
+        let found = Machine::new(run, registry, call, &unpinned)
+            .look(Question::Trust, &[Check::Bmc])
+            .await?;
+        let noted = &device.entry.is;
+        let is_same = found
+            .systems
+            .iter()
+            .any(|one| (&one.is.uuid, &one.is.serial) == (&noted.uuid, &noted.serial));
+        let stranger =
+            (!is_same).then(|| Fault::Changed.because("another machine answers; see device_trust"));
+        match found.misses().next().cloned().or(stranger) {
+            None => self
+                .machine
+                .decided(REPIN_KEY, async { Ok(found.pins.bmc.clone()) })
+                .await
+                .and(Ok(None)),
+            miss => Ok(miss),
+        }
+    }
+
+    /// A job that fails writes nothing, so a part puts the new pin into the registry.
+    async fn keep_pin(&self) -> Result<(), JobError> {
+        let Some(pin) = self.new_pin() else { return Ok(()) };
+        let paid = self.machine.job()?.record.permit();
+        let params = json!({"device": self.machine.name(), "pin": pin});
+        let part = Part::short("device_repin", params, &Bond { paid, ..Bond::default() });
+        let kept = self.machine.decided("repinned", self.machine.run.short_part(part)).await;
+        kept.map_err(|error| JobError::Indeterminate(format!("the new key is not pinned: {error}")))
+    }
+}

@@ -1,0 +1,176 @@
+//! The restart that makes written firmware run. No ladder is climbed: a harder rung could cut the
+//! power of a machine that writes its flash.
+
+use super::super::rules;
+use super::operation::{Operation, receipt};
+use crate::JobError;
+use crate::devices::act::machine::{Answer, REQUEST, Sent};
+use crate::devices::act::members;
+use tiebeam_devices::act::{Power, Step, Update};
+use tiebeam_devices::firmware::image::Restart;
+use tiebeam_devices::firmware::inventory::Phase;
+use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, Runs};
+use tiebeam_devices::rung::Rung;
+use tiebeam_devices::sight::Sight;
+
+/// Times that a request is tried which certainly did not leave its member.
+const TRIES: u32 = 3;
+
+/// Sends the restart, if one is needed, and waits until the machine was down.
+pub async fn restart(operation: &mut Operation<'_>) -> Result<(), JobError> {
+    let (machine, kind) = (operation.machine, operation.image.restart());
+    if kind == Restart::None && operation.is_staged {
+        return Err(JobError::failed(
+            "the BMC asks for a restart, and the image says `restart: none`",
+        ));
+    }
+    let Some(sight) = machine.decided("restart", is_needed(operation)).await? else {
+        operation.is_staged = false;
+        return Ok(());
+    };
+    if kind == Restart::Bmc {
+        let answer = request(operation, "restart", Step::Update(Update::RestartBmc)).await?;
+        if answer.sent == Sent::Nothing || receipt(&answer).is_yes() == Some(false) {
+            return Err(refused("the BMC's restart is refused", &receipt(&answer).said));
+        }
+        operation.is_staged = false;
+        return Ok(());
+    }
+    let is_off =
+        sight.has_power("off") && kind != Restart::Outlet || take_down(operation, &sight).await?;
+    (operation.was_down, operation.is_staged, operation.old_boot) = (true, false, sight.boot);
+    if is_off {
+        request(operation, "on", Step::Power(Power::On)).await?;
+    }
+    Ok(())
+}
+
+fn refused(what: &str, said: &str) -> JobError {
+    JobError::Failed(format!("the image is in the BMC, but {what} ({said})"))
+}
+
+/// The machine right before its restart; `None` if it needs none.
+async fn is_needed(operation: &Operation<'_>) -> Result<Option<Sight>, JobError> {
+    let (image, before, wait) = (operation.image, &operation.before.sight, operation.wait());
+    while !wait.has_lasted_s(image.wait_s) {
+        operation.pause(wait, 60, "waits before the restart (wait_s)").await?;
+    }
+    while image.restart() != Restart::None {
+        let seen = operation.see().await?;
+        let is_new =
+            matches!(operation.runs(&seen), Some(Runs::New(_))) && seen.firmware.unrest().is_none();
+        let state = if seen.firmware.tasks.iter().any(|task| task.phase == Phase::Running) {
+            "its BMC writes"
+        } else if image.restart() == Restart::Bmc {
+            match () {
+                () if is_new && image.restart.is_none() || operation.new_pin().is_some() => break,
+                () if wait.has_lasted(AGREEING_LOOKS) => return Ok(Some(before.clone())),
+                () => "its BMC may restart by itself",
+            }
+        } else {
+            let sight = operation.machine.sight().await?;
+            let has_restarted =
+                before.boot.as_ref().zip(sight.boot.as_ref()).is_some_and(|(a, b)| a != b);
+            let is_done = has_restarted && image.restart() == Restart::Host
+                || before.has_power("off") && image.restart() != Restart::Outlet;
+            match () {
+                () if is_new && is_done => break,
+                () if sight.has_power("off") => return Ok(Some(sight)),
+                () if sight.has_power("on") && (sight.is_up() || !before.is_up()) => {
+                    return rules::check_required(operation.machine).await.and(Ok(Some(sight)));
+                }
+                () => "it is not up, and may restart by itself",
+            }
+        };
+        operation.pause(wait, 60, state).await?;
+    }
+    Ok(None)
+}
+
+/// Sends a step when the BMC answers.
+pub async fn request(operation: &Operation<'_>, key: &str, step: Step) -> Result<Answer, JobError> {
+    let takes_down = !matches!(step, Step::Update(_) | Step::Power(Power::On));
+    let mut nth = 1;
+    loop {
+        let actor = async {
+            if nth > 1 {
+                operation.see().await?;
+            }
+            operation.actor(takes_down).await
+        };
+        let answer =
+            operation.machine.send(&format!("{key}-{nth}"), (step.clone(), REQUEST), actor).await?;
+        if answer.sent != Sent::Nothing
+            || answer.output.starts_with("refused: the BMC")
+            || nth == TRIES
+        {
+            return Ok(answer);
+        }
+        nth += 1;
+    }
+}
+
+/// True if the machine is off now, and false if it comes up by itself.
+async fn take_down(operation: &Operation<'_>, sight: &Sight) -> Result<bool, JobError> {
+    let machine = operation.machine;
+    let of_rung =
+        |rung: Rung| rung.step(machine.registry, machine.device, sight).map_err(JobError::Failed);
+    let mut step = match operation.image.restart() {
+        Restart::Outlet => of_rung(Rung::Outlet)?,
+        Restart::Host if sight.boot.is_some() => Step::Ssh,
+        _ => Step::Power(Power::SoftOff),
+    };
+    let mut answer = request(operation, "restart", step.clone()).await?;
+    if answer.sent == Sent::Nothing && answer.said.contains("offers only") {
+        step = of_rung(Rung::Cycle)?;
+        answer = request(operation, "cycle", step.clone()).await?;
+    }
+    match &step {
+        _ if answer.sent == Sent::Nothing || answer.output.contains("never read off") => {
+            Err(refused("the restart is refused", &answer.said))
+        }
+        Step::Cycle { feeds, .. } if answer.sent != Sent::All && !feeds.is_empty() => {
+            request(operation, "feed", Step::Feed(feeds.clone())).await.and(Ok(false))
+        }
+        Step::Cycle { .. } => Ok(false),
+        _ => {
+            let boot = sight.boot.as_ref().filter(|_| step == Step::Ssh);
+            match machine.decided("down", goes_down(operation, boot)).await? {
+                true => Ok(boot.is_none()),
+                false => Err(refused("the machine did not go down for its restart", &answer.said)),
+            }
+        }
+    }
+}
+
+/// Whether this boot ends in time; without one, whether the power goes off.
+async fn goes_down(operation: &Operation<'_>, boot: Option<&String>) -> Result<bool, JobError> {
+    let (entry, wait) = (&operation.machine.device.entry, operation.wait());
+    loop {
+        let (is_down, most_s) = match boot {
+            Some(_) => (operation.machine.sight().await?.boot.as_ref() != boot, entry.down_s()),
+            None => (operation.see().await?.has_power("off"), entry.up_s()),
+        };
+        if is_down || wait.has_lasted_s(most_s) {
+            return Ok(is_down);
+        }
+        operation.pause(wait, 65, "it shuts down").await?;
+    }
+}
+
+/// Shuts a machine down that was off before, and waits for a member that was on.
+pub async fn leave_as_found(operation: &Operation<'_>) -> Result<(), JobError> {
+    let machine = operation.machine;
+    match operation.before.seen.has_power("off") {
+        true if operation.was_down => {
+            let answer = request(operation, "off", Step::Power(Power::SoftOff)).await?;
+            let is_off = answer.sent != Sent::Nothing
+                && machine.decided("off", goes_down(operation, None)).await?;
+            is_off
+                .then_some(())
+                .ok_or_else(|| JobError::Failed(format!("it is left on ({})", answer.said)))
+        }
+        false if operation.image.restarts_host() => members::settle(machine).await,
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,95 @@
+//! Looks at firmware: of one machine during its update, and of a fleet for a table.
+
+use crate::devices::act::machine::Machine;
+use crate::devices::{given, survey};
+use crate::{JobError, Run};
+use serde::{Deserialize, Serialize};
+use tiebeam_core::declaration::Params;
+use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item};
+use tiebeam_devices::order::{Finding, Question, Survey, System};
+use tiebeam_devices::registry::Registry;
+
+/// Devices that are looked at between two words of progress.
+const AT_ONCE: usize = 200;
+
+/// What a BMC said.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Seen {
+    /// The machine.
+    pub system: System,
+    /// The firmware.
+    pub firmware: Inventory,
+}
+
+impl Seen {
+    fn of(mut finding: Finding) -> Result<Seen, Miss> {
+        finding.cells.remove(&Check::Bmc).transpose()?;
+        let both = finding.systems.pop().zip(finding.firmware);
+        let (system, firmware) =
+            both.ok_or_else(|| Fault::Skipped.because("it has no BMC with Redfish"))?;
+        Ok(Seen { system, firmware })
+    }
+
+    /// Whether the BMC says this word of the power.
+    pub fn has_power(&self, word: &str) -> bool {
+        self.system.power.as_deref() == Some(word)
+    }
+
+    /// The items that `targets` names, or why there are none.
+    pub fn items(&self, params: &Params) -> Result<Vec<&Item>, String> {
+        let (wanted, all) = (given::texts(params, "targets"), &self.firmware.items);
+        let items = Vec::from_iter(
+            all.iter().filter(|item| wanted.is_empty() || item.is_named_by(&wanted)),
+        );
+        match () {
+            () if all.is_empty() => {
+                Err(self.firmware.obstacle.clone().unwrap_or("it lists no firmware".into()))
+            }
+            () if items.is_empty() => Err(self.no_such_target()),
+            () => Ok(items),
+        }
+    }
+
+    /// The refusal of an unknown target.
+    pub fn no_such_target(&self) -> String {
+        let known = Vec::from_iter(self.firmware.items.iter().map(|item| item.target.as_str()));
+        format!("it has no such target, only {:.400}", known.join(", "))
+    }
+}
+
+/// Whether looking again is of no use, and would only send a password where it does not belong.
+pub fn is_lasting(miss: &Miss) -> bool {
+    match miss.fault {
+        // A BMC that restarts closes its port.
+        Fault::Refused => !miss.why.contains("closed"),
+        fault => matches!(fault, Fault::Changed | Fault::Skipped),
+    }
+}
+
+/// One fresh look.
+pub async fn one(machine: &Machine<'_>, depth: Depth) -> Result<Result<Seen, Miss>, JobError> {
+    Ok(Seen::of(machine.look(Question::Firmware(depth), &[Check::Bmc]).await?))
+}
+
+/// A full look at each device, in their order.
+pub async fn all(
+    run: &Run,
+    registry: &Registry,
+    devices: &[Device],
+) -> Result<Vec<Result<Seen, String>>, JobError> {
+    let question = Question::Firmware(Depth::Full);
+    let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
+    let mut seen = Vec::new();
+    for some in devices.chunks(AT_ONCE) {
+        let (done, count) = (seen.len(), devices.len());
+        run.progress(done, count, &format!("{done} of {count} BMCs read"));
+        let mut found = survey::devices(run, registry, some, &base, &|_| vec![Check::Bmc]).await;
+        run.to_stop().map_or(Ok(()), Err)?;
+        let findings = some.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
+        seen.extend(findings.map(|finding| Seen::of(finding).map_err(|miss| miss.to_string())));
+    }
+    Ok(seen)
+}

@@ -1,0 +1,199 @@
+//! A plan: one row for each target of each device, by one look.
+
+use super::look::{self, Seen};
+use super::options::{self, WEEK_S};
+use super::rows::{self, ANY_TARGET, Row, Rows};
+use super::{files, rules, stored};
+use crate::devices::{given, rights};
+use crate::{JobError, Run};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::firmware::choice::{Choice, Wish};
+use tiebeam_devices::firmware::image::{Component, Images, images};
+use tiebeam_devices::hostlist::fold;
+
+/// A rough guess at the seconds for one image, with its restart.
+const GUESS_S: u64 = 1080;
+/// A BMC whose clock is further off may refuse the signature of a new image.
+const CLOCK_S: u64 = 300;
+
+/// The versions of a snapshot by device and target.
+type Remembered = BTreeMap<String, BTreeMap<String, Value>>;
+
+/// Looks at the devices and returns the plan's output.
+pub async fn make(run: &Run) -> Result<Value, JobError> {
+    let (state, params) = (run.state(), run.params());
+    let (registry, images) = (rights::visible(&state, run.principal()), images(&state.config));
+    let remembered = run.param("snapshot").map(|_| remembered(run)).transpose()?;
+    let mut devices = given::devices(&registry, params)?;
+    if let (Some(known), None) = (&remembered, run.param("devices")) {
+        devices.retain(|device| known.contains_key(&device.target.name));
+    }
+    let seen = look::all(run, &registry, &devices).await?;
+    let unmet = rules::unmet(run, &registry, &devices).await?;
+    let (mut all, mut shared) = (Rows::new(), BTreeSet::new());
+    for (Device { target, .. }, seen) in devices.iter().zip(&seen) {
+        let name = &target.name;
+        let known = remembered.as_ref().map(|all| all.get(name).ok_or("the snapshot lacks it"));
+        let planned = || of_device(run, &images, seen.as_ref()?, known.transpose()?);
+        let mut rows = planned().unwrap_or_else(|why| vec![declined(ANY_TARGET, &why)]);
+        let of_bmc = seen.as_ref().ok().and_then(|seen| rules::of_bmc(seen, params));
+        if let Some(why) =
+            rules::of_hold(&state, name, run.caller()).or(of_bmc).or(unmet.get(name).cloned())
+        {
+            rows.iter_mut()
+                .filter(|row| row.is_ready())
+                .for_each(|row| row.end("declined", Some(&why)));
+        }
+        let bmc = target.bmc.as_ref().map(|bmc| &bmc.address);
+        rows.retain(|row| {
+            !(row.shared && row.is_ready()) || shared.insert((bmc, row.target.clone()))
+        });
+        all.insert(name.clone(), rows);
+    }
+    check_files(run, &images, &mut all).await?;
+    warn(run, &devices, &seen, &all);
+    rows::bounded(output(run, &all))
+}
+
+fn remembered(run: &Run) -> Result<Remembered, JobError> {
+    let mut known = Remembered::new();
+    for row in stored::rows_of(&stored::snapshot(&run.state(), run.params(), "snapshot")?) {
+        for device in rows::devices_of(row) {
+            let target = row["target"].as_str().unwrap_or_default().to_owned();
+            known.entry(device).or_default().insert(target, row["version"].clone());
+        }
+    }
+    Ok(known)
+}
+
+fn declined(target: &str, why: &str) -> Row {
+    let mut row = Row { target: target.to_owned(), ..Row::default() };
+    row.end("declined", Some(why));
+    row
+}
+
+fn of_device(
+    run: &Run,
+    images: &Images,
+    seen: &Seen,
+    known: Option<&BTreeMap<String, Value>>,
+) -> Result<Vec<Row>, String> {
+    let (wish, mut rows) = (options::wish(run.params()), Vec::new());
+    for item in seen.items(run.params())? {
+        let choice = Choice { images, system: &seen.system, item };
+        let mut row = Row {
+            target: item.target.clone(),
+            from: Some(item.version.clone()),
+            shared: item.is_shared,
+            ..Row::default()
+        };
+        match known.map(|known| known.get(&item.target).and_then(Value::as_str)) {
+            None => choose(&mut row, choice, &wish),
+            Some(None) => continue,
+            Some(Some(version)) if version == item.version && !wish.same => {
+                row.end("already", None)
+            }
+            Some(Some(version)) => match choice.image_of(version) {
+                Some((name, _)) => choose(
+                    &mut row,
+                    choice,
+                    &Wish { to: Some(name.clone()), older: true, ..wish.clone() },
+                ),
+                None => row.end("no_image", Some(&format!("no image of {version} is stored"))),
+            },
+        }
+        rows.push(row);
+    }
+    let gone = known.into_iter().flatten().filter(|(target, _)| {
+        run.param("targets").is_none() && seen.firmware.item(target).is_none()
+    });
+    rows.extend(gone.map(|(target, _)| declined(target, "the BMC lists this target no more")));
+    Ok(rows)
+}
+
+fn choose(row: &mut Row, choice: Choice<'_>, wish: &Wish) {
+    let ((name, image), note) = match choice.pick(wish) {
+        Ok(picked) => picked,
+        Err(why) => return row.end("no_image", Some(&why)),
+    };
+    (row.component, row.image, row.to) =
+        (image.component, Some(name.clone()), Some(image.version.clone()));
+    match choice.refusal(image, wish) {
+        _ if image.is_run_by(&choice.item.version) && !wish.same => {
+            row.end("already", note.as_deref())
+        }
+        Some(why) => row.end("declined", Some(&why)),
+        None => row.end("ready", note.as_deref()),
+    }
+}
+
+/// Declines the rows whose file is gone, and the whole job if nobody serves files.
+pub async fn check_files(run: &Run, images: &Images, all: &mut Rows) -> Result<(), JobError> {
+    for (name, image) in images {
+        let rows = all
+            .values_mut()
+            .flatten()
+            .filter(|row| row.is_ready() && row.image.as_ref() == Some(name));
+        let rows = Vec::from_iter(rows);
+        if rows.is_empty() {
+            continue;
+        }
+        match files::servers(run, &image.file).await? {
+            Ok(servers) if servers.is_empty() => {
+                return Err(JobError::Declined(files::NO_LISTENER.to_owned()));
+            }
+            Ok(_) => {}
+            Err(why) => rows.into_iter().for_each(|row| row.end("declined", Some(&why))),
+        }
+    }
+    Ok(())
+}
+
+fn warn(run: &Run, devices: &[Device], seen: &[Result<Seen, String>], all: &Rows) {
+    let (mut clocks, mut keys) = (Vec::new(), Vec::new());
+    for (Device { entry, target }, seen) in devices.iter().zip(seen) {
+        if seen.as_ref().is_ok_and(|seen| seen.firmware.clock_ahead_s.unsigned_abs() > CLOCK_S) {
+            clocks.push(target.name.as_str());
+        }
+        let updates_bmc = |row: &Row| row.is_ready() && row.component == Component::Bmc;
+        if entry.repin.is_none() && all[&target.name].iter().any(updates_bmc) {
+            keys.push(target.name.as_str());
+        }
+    }
+    let new_key = "a BMC that makes a new key in its update needs `repin: after_update`";
+    for (names, text) in [(clocks, "the BMC's clock is more than 5 minutes off"), (keys, new_key)] {
+        if !names.is_empty() {
+            run.warn(format!("{:.300}: {text}", fold(names)));
+        }
+    }
+}
+
+fn output(run: &Run, all: &Rows) -> Value {
+    let (mut output, id) = (rows::output(all), run.job_id());
+    let count =
+        |is_so: fn(&Row) -> bool| all.values().flatten().filter(|row| is_so(row)).count() as u64;
+    let mut summary = vec![output["summary"].as_str().unwrap_or_default().to_owned()];
+    if let lacking @ 1.. =
+        count(|row| row.why.as_ref().is_some_and(|why| why.contains("`no_way_back")))
+    {
+        summary.push(format!("{lacking} need `no_way_back: true`"));
+    }
+    let seconds = count(Row::is_ready) * GUESS_S;
+    summary.extend(
+        (seconds > 0)
+            .then(|| format!("one machine at a time takes roughly {} h", seconds.div_ceil(3600))),
+    );
+    summary.extend(
+        (seconds > WEEK_S).then(|| format!("7 days need `batch: {}`", seconds.div_ceil(WEEK_S))),
+    );
+    output["summary"] = json!(summary.join("; "));
+    output["next"] = json!(match seconds {
+        0 => "nothing is ready".to_owned(),
+        _ => format!("tiebeam exec firmware_update plan: {id}"),
+    });
+    output["plan"] = json!(id);
+    run.param("snapshot").into_iter().for_each(|name| output["snapshot"] = name.clone());
+    output
+}

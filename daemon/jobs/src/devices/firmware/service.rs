@@ -1,0 +1,145 @@
+//! Taking a machine out of service. The hold with its list comes first, and the requests after it,
+//! so no crash leaves something done that nobody would undo.
+
+use super::options::CALL;
+use super::rows::Row;
+use super::wait::Wait;
+use super::{flash, rules};
+use crate::JobError;
+use crate::devices::act::machine::{ASIDE, Answer, Machine, Sent};
+use crate::devices::act::rules::decline_if;
+use crate::devices::act::{drain, members};
+use crate::world::{Bond, Part};
+use serde_json::json;
+use std::collections::BTreeSet;
+use tiebeam_devices::act::{Draining, Step};
+use tiebeam_devices::cell::Miss;
+use tiebeam_devices::check::Check;
+use tiebeam_devices::hold::{Hold, Undo};
+use tiebeam_devices::order::Question;
+use tiebeam_devices::vcenter::Host;
+
+/// Looks for which vCenter may make no progress.
+pub const STALL_LOOKS: u32 = 30;
+
+/// Holds the machine, and returns once nothing of value runs on it.
+pub async fn take_out(machine: &Machine<'_>, rows: &[Row], bond: &Bond) -> Result<(), JobError> {
+    let is_shared = rows.iter().any(|row| row.shared);
+    let neighbours = if is_shared { machine.run.texts("neighbours") } else { Vec::new() };
+    let hold: Hold = machine.decided("hold", prepare(machine)).await?;
+    let params = json!({"device": machine.name(), "hold": hold, "neighbours": neighbours});
+    let claim = Part::short("device_claim", params, bond);
+    machine.decided("held", machine.run.short_part(claim)).await?;
+    if hold.undo.contains(&Undo::Scheduler) {
+        let Answer { sent, said, .. } = drain::change(machine, "drain", Draining::Drain).await?;
+        decline_if((sent != Sent::All).then(|| format!("it cannot be drained: {said}")))?;
+    }
+    if machine.device.entry.scheduler.is_some() {
+        machine
+            .decided("drained", drain::wait(machine, machine.now_s(), &|| go_on(machine)))
+            .await?;
+    }
+    let mut said = String::new();
+    if hold.undo.contains(&Undo::Vcenter) {
+        said = ask_vcenter(machine, "enter", true).await?.said;
+    }
+    machine.decided("out", async { until_empty(machine, &said).await.and(go_on(machine)) }).await
+}
+
+/// A machine that has got no image yet does not outlive its update.
+fn go_on(machine: &Machine<'_>) -> Result<(), JobError> {
+    match machine.run.world().newest().is_orphan(&*machine.job()?) {
+        true => Err(JobError::Cancelled("its update was stopped".to_owned())),
+        false => machine.go_on(),
+    }
+}
+
+/// Checks the machine, and notes what this job is going to change.
+async fn prepare(machine: &Machine<'_>) -> Result<Hold, JobError> {
+    let (run, wait) = (machine.run, Wait::new(machine));
+    let declined = |miss: Miss| JobError::Declined(miss.why);
+    decline_if(rules::of_hold(&run.world().newest(), machine.name(), run.caller()))?;
+    while let Some(why) = run.world().newest().taken(machine.name()) {
+        decline_if(wait.has_lasted(STALL_LOOKS).then(|| why.clone()))?;
+        wait.pause(0, &format!("{}: {why}", machine.name())).await.and(go_on(machine))?;
+    }
+    decline_if(rules::of_bmc(&flash::first_look(machine).await?, run.params()))?;
+    machine.hear(|| members::check_majority(machine, &[]).is_ok()).await;
+    go_on(machine).and(members::check_majority(machine, &[]))?;
+    members::leave_office(machine).await?;
+    let mut undo = BTreeSet::new();
+    if machine.device.entry.scheduler.is_some()
+        && !drain::ask(machine, 0).await.map_err(declined)?.has_reason
+    {
+        undo.insert(Undo::Scheduler);
+    }
+    if host(machine)
+        .await?
+        .transpose()
+        .map_err(declined)?
+        .is_some_and(|host| !host.is_in_maintenance && host.entering.is_none())
+    {
+        undo.insert(Undo::Vcenter);
+    }
+    let sight = machine.sight().await?;
+    let was = if sight.is_up() {
+        Some("up".to_owned())
+    } else {
+        sight.power.ok().filter(|word| word == "on" || word == "off")
+    };
+    let (by, why) = (run.caller().to_owned(), "firmware".to_owned());
+    Ok(Hold { by, why, job: Some(run.job_id()), undo, was, over: None })
+}
+
+/// What vCenter says of the machine; `None` if the device has no `host`.
+pub async fn host(machine: &Machine<'_>) -> Result<Option<Result<Host, Miss>>, JobError> {
+    let Some(host) = &machine.device.entry.host else { return Ok(None) };
+    let (vcenter, name) = machine.registry.host(host)?;
+    let vcenter = Machine::new(machine.run, machine.registry, &CALL, &vcenter);
+    let mut found = vcenter.look(Question::Hosts(Some(name)), &[Check::Bmc]).await?;
+    let miss = found.misses().next().cloned();
+    Ok(Some(miss.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
+}
+
+/// Asks vCenter to begin or end the machine's maintenance. A second request does no harm.
+pub async fn ask_vcenter(
+    machine: &Machine<'_>,
+    key: &str,
+    enters: bool,
+) -> Result<Answer, JobError> {
+    let (vcenter, host) =
+        machine.registry.host(machine.device.entry.host.as_deref().unwrap_or_default())?;
+    let vcenter = Machine::new(machine.run, machine.registry, &CALL, &vcenter);
+    let request = (Step::Maintenance { host, enters }, ASIDE);
+    match vcenter.send(key, request.clone(), vcenter.actor()).await? {
+        answer if answer.sent == Sent::All => Ok(answer),
+        _ => vcenter.send(&format!("{key}-again"), request, vcenter.actor()).await,
+    }
+}
+
+async fn until_empty(machine: &Machine<'_>, said: &str) -> Result<(), JobError> {
+    let (mut wait, mut fewest) = (Wait::new(machine), usize::MAX);
+    while let Some(seen) = host(machine).await? {
+        let state = match seen {
+            Ok(host) if host.is_in_maintenance => break,
+            Ok(Host { guests, failure, .. }) => {
+                if guests.len() < fewest {
+                    (wait, fewest) = (Wait::new(machine), guests.len());
+                }
+                let state = format!(
+                    "vCenter has {} VMs to move away ({:.200})",
+                    guests.len(),
+                    guests.join(", ")
+                );
+                decline_if(failure.map(|why| format!("{state}, and fails: {why}")))?;
+                state
+            }
+            Err(miss) => miss.why,
+        };
+        decline_if(
+            wait.has_lasted(STALL_LOOKS).then(|| format!("no maintenance mode: {state}. {said}")),
+        )?;
+        wait.pause(0, &format!("{}: {state}", machine.name())).await.and(go_on(machine))?;
+    }
+    Ok(())
+}

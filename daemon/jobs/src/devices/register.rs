@@ -1,0 +1,60 @@
+//! Making devices of the systems that a discovery has found.
+
+use crate::{JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::path::path;
+use tiebeam_core::tree::merge_patch;
+use tiebeam_devices::address::Address;
+use tiebeam_devices::entry::check_name;
+use tiebeam_devices::hostlist::fold;
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::select::Selector;
+
+/// Registers each system of a discovery's output that is no device yet.
+pub(super) fn add(run: &Run, output: &mut Value) -> Result<(), JobError> {
+    run.revision_at(&path(&["devices"]));
+    let mut registry = Registry::of(&run.state().config);
+    let (rows, mut added) = (output["systems"].as_array().cloned().unwrap_or_default(), Vec::new());
+    let stored = registry.devices.clone();
+    let taken = Selector::new(&stored);
+    for (at, row) in rows.iter().enumerate().filter(|(_, row)| row["device"].is_null()) {
+        let has_neighbours =
+            rows.iter().filter(|other| other["address"] == row["address"]).count() > 1;
+        let system = row["system"].as_str().filter(|_| has_neighbours);
+        let name = name(run.text("names").unwrap_or("bmc-{ip}"), row, system);
+        if check_name("names", &name).is_err()
+            || taken.own_name(&name).is_some()
+            || added.contains(&name)
+        {
+            run.warn(format!(
+                "{} is not added: the name {name:.80} is taken, or is none",
+                row["address"]
+            ));
+            continue;
+        }
+        let is = Value::from_iter(
+            ["maker", "model", "serial", "uuid"].map(|key| (key, row[key].clone())),
+        );
+        let bmc = json!({"kind": "redfish", "address": row["address"], "credential": row["credential"], "system": system});
+        let entry = json!({"profile": run.text("profile"), "bmc": bmc, "pins": {"bmc": row["pin"]}, "is": is});
+        let entry = merge_patch(None, &entry);
+        run.set(&path(&["devices", &name]), entry.clone())?;
+        registry.devices.insert(name.clone(), entry);
+        output["systems"][at]["device"] = json!(name);
+        added.push(name);
+    }
+    output["summary"] =
+        json!(format!("{}; added {}", output["summary"].as_str().unwrap_or_default(), added.len()));
+    if !added.is_empty() {
+        output["added"] = json!(fold(added.iter().map(String::as_str)));
+    }
+    Ok(registry.check()?)
+}
+
+/// A placeholder that the BMC cannot fill stays, and so makes no name.
+fn name(template: &str, row: &Value, system: Option<&str>) -> String {
+    let address = Address::parse(row["address"].as_str().unwrap_or_default()).unwrap_or_default();
+    let name = template.replace("{ip}", &address.host.replace(':', "-"));
+    let name = name.replace("{serial}", row["serial"].as_str().unwrap_or("{serial}"));
+    system.map_or(name.clone(), |system| format!("{name}-{system}"))
+}

@@ -1,0 +1,116 @@
+//! A job's errands at the image files of a member.
+
+use crate::cluster::ask::{self, ANSWER_WAIT};
+use crate::engine::{Engine, probe};
+use crate::upkeep::images::{self, with_depot};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::process::Stdio;
+use std::time::Duration;
+use tiebeam_devices::address::Address;
+use tiebeam_devices::firmware::depot::{Attempt, Errand, Given, LOAD_S, Load, Loaded};
+use tiebeam_proto::report;
+use tiebeamd_store::depot::Mark;
+use tokio::io::AsyncWriteExt;
+
+/// Has a member do an errand.
+///
+/// # Errors
+/// Says why the member could not, or gave no word.
+pub async fn run(engine: &Engine, node: u32, errand: Errand) -> Result<Value, String> {
+    if node == engine.identity.node_id {
+        return here(engine, errand).await;
+    }
+    let member = engine.board.state().members.get(&node).ok_or("it is no member")?.raft_id;
+    let is_long = matches!(errand, Errand::Load(_) | Errand::Keep(_));
+    let request = ask::post("/errand".to_owned(), json!(errand).to_string());
+    let limit = if is_long { Duration::from_secs(LOAD_S) } else { ANSWER_WAIT };
+    let falls_silent = async {
+        while engine.rest(Duration::from_secs(1)).await && !engine.cluster.is_offline(node) {}
+    };
+    let answer = tokio::select! {
+        answer = engine.cluster.ask(member, request, limit) => answer,
+        () = falls_silent => return Err("it does not answer".to_owned()),
+    };
+    serde_json::from_slice(&answer.map_err(|error| report::chain(&error))?)
+        .map_err(|error| error.to_string())?
+}
+
+/// Does an errand on this member.
+///
+/// # Errors
+/// Says why not.
+pub async fn here(engine: &Engine, errand: Errand) -> Result<Value, String> {
+    let serves = engine.settings.load().images.listen.is_some();
+    let done = match errand {
+        Errand::Load(order) => load(engine, *order).await.map(|loaded| json!(loaded)),
+        Errand::Keep(file) => images::keep(engine, &file).await.and(Ok(json!(serves))),
+        Errand::Locate(bmc) => locate(engine, &bmc).await.map(|address| json!(address)),
+        Errand::Count(attempt) => given(engine, attempt, false).await.map(|given| json!(given)),
+        Errand::Close(attempt) => given(engine, attempt, true).await.map(|given| json!(given)),
+    };
+    done.map_err(|error| error.to_string())
+}
+
+/// What an attempt's marks are called. A restored cluster may number its jobs anew.
+pub fn mark_name(engine: &Engine, Attempt { job, nth }: Attempt) -> String {
+    format!("{}-{job}-{nth}", engine.board.state().cluster.incarnation)
+}
+
+async fn given(engine: &Engine, attempt: Attempt, closes: bool) -> io::Result<Given> {
+    let name = mark_name(engine, attempt);
+    with_depot(engine, move |depot| {
+        if closes {
+            depot.mark(&name, Mark::Closed)?;
+        }
+        Ok(match (depot.is_marked(&name, Mark::Asked)?, depot.is_marked(&name, Mark::Whole)?) {
+            (_, true) => Given::Whole,
+            (true, _) => Given::Part,
+            _ => Given::Nothing,
+        })
+    })
+    .await
+}
+
+/// BMCs often have no DNS, and see another address of this member than clients do.
+async fn locate(engine: &Engine, bmc: &Address) -> io::Result<SocketAddr> {
+    let settings = engine.settings.load().images.clone();
+    let own = settings
+        .advertise
+        .or(settings.listen)
+        .ok_or_else(|| io::Error::other("it has no images.listen"))?;
+    if !own.ip().is_unspecified() {
+        return Ok(own);
+    }
+    // Connecting a datagram socket sends nothing, and asks the routing table.
+    let socket = tokio::net::UdpSocket::bind((own.ip(), 0)).await?;
+    socket.connect((bmc.host.as_str(), own.port())).await?;
+    Ok(SocketAddr::new(socket.local_addr()?.ip().to_canonical(), own.port()))
+}
+
+async fn load(engine: &Engine, mut order: Load) -> io::Result<Loaded> {
+    super::devices::open(engine, &mut order.logins).await;
+    order.folder.clone_from(&engine.settings.load().images.folder);
+    let inbox = images::inbox(engine).await?;
+    let mut command = tokio::process::Command::new(engine.host.own_program());
+    command.args([tiebeamd_probe::ARGUMENT, tiebeamd_probe::LOAD]).current_dir(&inbox.0);
+    command.env_clear().envs(probe::environment()).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.kill_on_drop(true).spawn()?;
+    let order = zeroize::Zeroizing::new(serde_json::to_vec(&order)?);
+    child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(&order).await?;
+    let ended = child.wait_with_output().await?;
+    let loaded = serde_json::from_slice(&ended.stdout)
+        .unwrap_or(Err(format!("the reader ended with {}", ended.status)));
+    let loaded: Loaded = loaded.map_err(io::Error::other)?;
+    with_depot(engine, move |depot| {
+        let digests =
+            loaded.images.iter().filter_map(|(_, fields)| fields["file"]["sha256"].as_str());
+        BTreeSet::from_iter(digests)
+            .into_iter()
+            .try_for_each(|digest| depot.take(&inbox, digest))?;
+        Ok(loaded)
+    })
+    .await
+}

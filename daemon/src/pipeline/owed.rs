@@ -1,0 +1,123 @@
+//! What the master owes without a call: the start of deferred jobs, the return of held machines,
+//! the end of expired snapshots. All of it follows from State, so a new master goes on.
+
+use super::submit;
+use crate::engine::Engine;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::job::parse_job_id;
+use tiebeam_core::proposal::Body;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::time::Time;
+use tokio_util::task::AbortOnDropHandle;
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The first and the longest pause after a failure.
+const RETRY: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
+
+/// A job that the master has to bring about.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Debt {
+    Return { device: String, job: String },
+    Expiry { snapshot: String, time: Time },
+}
+
+/// Looks until the node stops.
+pub async fn settle(engine: Arc<Engine>) {
+    let (mut debts, mut read_at) = (Vec::new(), [None; 2]);
+    let mut paying: BTreeMap<Debt, AbortOnDropHandle<()>> = BTreeMap::new();
+    while engine.rest(LOOK_EVERY).await {
+        let state = engine.board.state();
+        if !engine.is_master() {
+            paying.clear();
+            continue;
+        }
+        let now =
+            engine.cluster.clocks.own_off_us(&state).is_none().then(|| engine.proposer.wall());
+        for enqueue in now.into_iter().flat_map(|now| state.ripe(now)) {
+            // The next look finds a job again whose entry was lost.
+            let _ = engine.proposer.propose(Body::Enqueue(enqueue)).await;
+        }
+        let revisions = ["devices", "firmware"]
+            .map(|name| state.config.at(&[name]).map(|node| node.revision()));
+        if std::mem::replace(&mut read_at, revisions) != revisions {
+            debts = debts_of(&state);
+        }
+        paying.retain(|debt, _| debts.contains(debt));
+        let is_due = |debt: &&Debt| match debt {
+            Debt::Return { job, .. } => state.live_job(job).is_none_or(|job| job.has_ended()),
+            Debt::Expiry { time, .. } => now >= Some(*time),
+        };
+        for debt in debts.iter().filter(is_due) {
+            let begin = || AbortOnDropHandle::new(tokio::spawn(pay(engine.clone(), debt.clone())));
+            paying.entry(debt.clone()).or_insert_with(begin);
+        }
+    }
+}
+
+fn debts_of(state: &State) -> Vec<Debt> {
+    let below = |path: &[&str]| {
+        state.config.at(path).and_then(|node| node.as_map()).into_iter().flat_map(|map| map.iter())
+    };
+    let returns = below(&["devices"]).filter_map(|(device, _)| {
+        let job = state.config.at(&["devices", device, "held"])?.text("job")?.to_owned();
+        Some(Debt::Return { device: device.to_string(), job })
+    });
+    let expiries = below(&["firmware", "snapshots"]).filter_map(|(snapshot, entry)| {
+        Some(Debt::Expiry {
+            snapshot: snapshot.to_string(),
+            time: Time::parse(entry.text("expires")?)?,
+        })
+    });
+    returns.chain(expiries).collect()
+}
+
+/// Tries until State has the debt no more, which ends this task.
+async fn pay(engine: Arc<Engine>, debt: Debt) {
+    let (name, params, reason) = match &debt {
+        Debt::Return { device, job } => {
+            ("device_return", json!({"device": device, "after": job}), format!("owed by {job}"))
+        }
+        Debt::Expiry { snapshot, .. } => {
+            ("firmware_snapshot_delete", json!({"name": snapshot}), "expired".to_owned())
+        }
+    };
+    let (mut pause, mut arrear) = (RETRY.0, None);
+    loop {
+        if let (Err(why), Debt::Return { device, .. }) =
+            (run(&engine, name, &params, &reason).await, &debt)
+        {
+            arrear.get_or_insert_with(|| engine.arrears.open("held", device.clone())).note(why);
+        }
+        tokio::time::sleep(pause).await;
+        pause = RETRY.1.min(2 * pause);
+    }
+}
+
+/// Runs a job as root, or waits for the one that the last master began.
+async fn run(engine: &Arc<Engine>, name: &str, params: &Value, reason: &str) -> Result<(), String> {
+    let params = params.as_object().cloned().unwrap_or_default();
+    let id = loop {
+        let state = engine.board.state();
+        let mut live =
+            state.running.iter().chain(&state.waiting).map(|job| &state.jobs[job].record);
+        if let Some(record) =
+            live.find(|record| &*record.name == name && *record.parameters == params)
+        {
+            break record.job.to_string();
+        }
+        match submit::start_owed(engine, name, params.clone(), reason).await {
+            Err(error) if super::part::is_passing(&error) && engine.space.is_enough() => {
+                tokio::time::sleep(LOOK_EVERY).await
+            }
+            started => break started.map_err(|error| error.message)?.id,
+        }
+    };
+    let _ = engine.board.job_end(parse_job_id(&id).map_or(0, |(_, sequence)| sequence)).await;
+    let (record, _) = engine.job(&id).ok().flatten().ok_or_else(|| format!("see job {id}"))?;
+    let why = record.result.result_desc.as_deref().unwrap_or_default();
+    if record.outcome == Some(Outcome::Ok) { Ok(()) } else { Err(format!("{why} ({name} {id})")) }
+}

@@ -1,0 +1,142 @@
+//! `images.listen`: plain HTTP that gives a BMC the file of an open attempt, and nothing else.
+
+use crate::engine::Engine;
+use crate::pipeline::errand::mark_name;
+use crate::upkeep::images::with_depot;
+use bytes::Bytes;
+use futures_util::stream;
+use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use serde::Deserialize;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use subtle::ConstantTimeEq;
+use tiebeam_devices::firmware::depot::{Attempt, LOAD_S, Offer};
+use tiebeam_devices::firmware::image::File;
+use tiebeam_proto::limits::HEAD_READ;
+use tiebeamd_store::depot::Mark;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+
+/// Further transfers wait: many BMCs give up for good at a 503.
+static TRANSFERS: Semaphore = Semaphore::const_new(64);
+/// The port has no login, and must not use up the daemon's files.
+static CONNECTIONS: Semaphore = Semaphore::const_new(512);
+const PIECE_BYTES: u64 = 256 << 10;
+/// Time for which a member that lags waits for the entry that opens an attempt.
+const LAG: Duration = Duration::from_secs(3);
+
+type Body = UnsyncBoxBody<Bytes, io::Error>;
+
+/// Serves until the node stops.
+pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
+    let accept = || async { (CONNECTIONS.acquire().await, listener.accept().await) };
+    while let Some((place, accepted)) = engine.stop.run_until_cancelled(accept()).await {
+        let Ok((stream, _)) = accepted else {
+            engine.rest(Duration::from_millis(100)).await;
+            continue;
+        };
+        let engine = engine.clone();
+        tokio::spawn(async move {
+            let service = hyper::service::service_fn(|request| answer(engine.clone(), request));
+            let mut http = hyper::server::conn::http1::Builder::new();
+            http.timer(TokioTimer::new()).header_read_timeout(HEAD_READ).title_case_headers(true);
+            let served = http.serve_connection(TokioIo::new(stream), service);
+            // The job learns of a broken transfer from the marks.
+            let _ = tokio::time::timeout(Duration::from_secs(LOAD_S), served).await;
+            drop(place);
+        });
+    }
+}
+
+/// The offer of an attempt that is open in the State of this member.
+fn offer(engine: &Engine, attempt: Attempt) -> Option<Offer> {
+    let state = engine.board.state();
+    let job = state
+        .jobs
+        .get(&attempt.job)
+        .filter(|job| !job.has_ended() && !job.recorded.contains_key(&attempt.closed_key()))?;
+    let offer = Offer::deserialize(job.recorded.get(&attempt.offer_key())?).ok()?;
+    (offer.node == engine.identity.node_id && engine.cluster.is_caught_up()).then_some(offer)
+}
+
+async fn find(engine: &Engine, path: &str) -> Option<(String, File)> {
+    let (attempt, code) = Attempt::parse(path)?;
+    if offer(engine, attempt).is_none() {
+        let _ = tokio::time::timeout(LAG, engine.confirmed_state()).await;
+    }
+    let offer = offer(engine, attempt)
+        .filter(|offer| offer.code.as_bytes().ct_eq(code.as_bytes()).into())?;
+    Some((mark_name(engine, attempt), offer.file))
+}
+
+/// The one range of a header. Any other header is ignored, as HTTP allows.
+fn range_of(header: &str, bytes: u64) -> Option<Range<u64>> {
+    Some(match header.strip_prefix("bytes=")?.split_once('-')? {
+        ("", last) => bytes.saturating_sub(last.parse().ok()?)..bytes,
+        (first, "") => first.parse().ok()?..bytes,
+        (first, last) => {
+            first.parse().ok()?..last.parse::<u64>().ok()?.saturating_add(1).min(bytes)
+        }
+    })
+}
+
+async fn answer(engine: Arc<Engine>, request: Request<Incoming>) -> http::Result<Response<Body>> {
+    let head = Response::builder();
+    if ![Method::GET, Method::HEAD].contains(request.method()) {
+        return head.status(StatusCode::METHOD_NOT_ALLOWED).body(Body::default());
+    }
+    let Some((attempt, file)) = find(&engine, request.uri().path()).await else {
+        return head.status(StatusCode::NOT_FOUND).body(Body::default());
+    };
+    let (bytes, wanted) = (file.bytes, request.headers().get(RANGE));
+    let (head, range) = match wanted.and_then(|header| range_of(header.to_str().ok()?, bytes)) {
+        None => (head, 0..bytes),
+        Some(range) if range.is_empty() => {
+            let head = head.status(StatusCode::RANGE_NOT_SATISFIABLE);
+            return head.header(CONTENT_RANGE, format!("bytes */{bytes}")).body(Body::default());
+        }
+        Some(range) => {
+            let told = format!("bytes {}-{}/{bytes}", range.start, range.end - 1);
+            (head.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, told), range)
+        }
+    };
+    let head = head.header(CONTENT_LENGTH, range.end - range.start).header(ACCEPT_RANGES, "bytes");
+    let is_head = request.method() == Method::HEAD;
+    let body = if is_head { Body::default() } else { transfer(engine, attempt, file, range).await };
+    head.header(CONTENT_TYPE, "application/octet-stream").body(body)
+}
+
+/// A transfer that has begun outlives its job, since a cancel tears nothing from a BMC.
+async fn transfer(engine: Arc<Engine>, attempt: String, file: File, range: Range<u64>) -> Body {
+    let Range { start, end } = range;
+    let pieces = stream::try_unfold((start, TRANSFERS.acquire().await), move |(at, turn)| {
+        let (engine, attempt, file) = (engine.clone(), attempt.clone(), file.clone());
+        let next = end.min(at + PIECE_BYTES);
+        async move {
+            if at == end {
+                return Ok(None);
+            }
+            let piece = with_depot(&engine, move |depot| {
+                let piece = depot.piece(&file.sha256, at, next - at)?;
+                let mark = (next == file.bytes)
+                    .then_some(Mark::Whole)
+                    .or((at == start).then_some(Mark::Asked));
+                mark.map_or(Ok(()), |mark| depot.mark(&attempt, mark))?;
+                if depot.is_marked(&attempt, Mark::Closed)? {
+                    Err(io::Error::other("closed"))
+                } else {
+                    Ok(piece)
+                }
+            });
+            Ok(Some((Frame::data(Bytes::from(piece.await?)), (next, turn))))
+        }
+    });
+    StreamBody::new(pieces).boxed_unsync()
+}
