@@ -1,0 +1,118 @@
+"""Short ways to type things, and the forms of lists."""
+
+import csv
+import io
+import json
+
+import pytest
+import tiebeam
+import yaml
+
+from lab.shell import Shell
+
+
+@pytest.fixture(scope="module")
+def cluster(make_module_cluster):
+    cluster = make_module_cluster()
+    cluster.user("alice", "exaadm")
+    cluster.user("idle", "exausers")
+    return cluster
+
+
+@pytest.fixture(params=["terminal", "pipe"])
+def shell(cluster, request):
+    return Shell(cluster.cli_environment(), request.param == "terminal")
+
+
+@pytest.mark.parametrize(
+    ("words", "value"),
+    [
+        ("path=app/x value=7", 7),
+        ("path=app/x value=a=b", "a=b"),
+        ("path=app/x value=host:80", "host:80"),
+        ("path=app/x 'value=[1, 2]'", [1, 2]),
+        ("path=app/x value: rack=a", "rack=a"),
+        ("path: app/x value: rack=b row=2", "rack=b row=2"),
+    ],
+)
+def test_an_equals_sign_names_a_parameter_unless_it_is_in_a_value(cluster, shell, words, value):
+    cluster.client.config_set("app/x", "before")
+    shell(f"exec config_set {words}")
+    assert cluster.client.config_get("app/x") == value
+
+
+def test_a_list_is_a_table_on_a_terminal(cluster):
+    heading, *rows = Shell(cluster.cli_environment(), True)("exec user_list").splitlines()
+    assert {"NAME", "GROUP", "ID"} <= set(heading.split())
+    assert [row.split()[0] for row in rows] == list(cluster.output("user_list"))
+    assert {"admin", "exaadm", "1000"} <= set(rows[0].split())
+
+
+def test_a_list_stays_yaml_in_a_pipe(cluster):
+    printed = cluster.cli("exec", "user_list").stdout
+    assert printed.startswith("admin:\n  additional_groups: []\n  authorized_keys: []\n")
+    assert yaml.safe_load(printed) == cluster.output("user_list")
+
+
+def test_the_form_of_a_list_can_be_chosen(cluster, shell):
+    users = cluster.output("user_list")
+    assert yaml.safe_load(shell("exec user_list -o yaml")) == users
+    assert json.loads(shell("exec user_list --json")) == users
+    assert shell("exec user_list -o name").splitlines() == list(users)
+    # No table has a heading in a pipe.
+    first_column = [line.split()[0] for line in shell("exec user_list -o table").splitlines()]
+    assert first_column == (["NAME", *users] if shell.terminal else list(users))
+    rows = csv.DictReader(io.StringIO(shell("exec user_list -o csv")))
+    assert {row["name"]: int(row["id"]) for row in rows} == {n: u["id"] for n, u in users.items()}
+    assert "csv" in shell("exec user_list -o xml", status=2)
+
+
+def test_csv_keeps_commas_quotes_and_lines(cluster):
+    rows = [{"name": "a", "note": 'one, "two"\nthree'}, {"name": "b", "note": "ü"}]
+    cluster.client.config_set("app/rows", rows)
+    printed = cluster.cli("exec", "config_get", "path=app/rows", "-o", "csv").stdout
+    assert list(csv.DictReader(io.StringIO(printed))) == rows
+
+
+@pytest.mark.parametrize("short", ["show", "file", "follow --last"])
+def test_without_an_id_your_newest_job_that_is_no_read_is_meant(cluster, shell, short):
+    cluster.client.config_set("app/x", "older")
+    job = cluster.client.config_set("app/x", "mine").job_id
+    cluster.output("node_list")
+    cluster.connect("alice").config_set("app/x", "hers")
+    assert shell(f"{short.split()[0]} {job}") in shell(short)
+    assert "no job" in shell(short, status=2, TIEBEAM_USER="idle")
+
+
+def test_whoami_names_user_and_groups(shell):
+    printed = shell("whoami", TIEBEAM_USER="idle")
+    assert "idle" in printed
+    assert "exausers" in printed
+    shell("whoami", status=3, TIEBEAM_USER="nobody")
+
+
+def test_help_explains_a_command_below_another(shell):
+    assert "Usage: tiebeam config set" in shell("help config set")
+    assert "sett" in shell("help config sett", status=2)
+
+
+def test_a_password_below_twelve_characters_gets_a_warning(cluster, shell):
+    create = "exec user_create username=bob userid=3000 group=exausers password="
+    # These are 11 characters, but 22 bytes.
+    printed = shell(create + "ü" * 11)
+    change = shell("exec user_passwd username=bob password=twelve-chars")
+    cluster.output("user_delete", username="bob")
+    assert "12 characters" in printed
+    assert "ü" not in printed
+    assert "characters" not in change
+
+
+def test_a_setting_refuses_short_passwords(make_cluster):
+    cluster = make_cluster()
+    bob = {"username": "bob", "userid": 3000, "group": "exausers"}
+    cluster.output("general_settings", changes={"login": {"password_chars_min": 25}})
+    for job, params in [("user_create", bob), ("user_passwd", {"username": "admin"})]:
+        with pytest.raises(tiebeam.TiebeamError, match="25"):
+            cluster.output(job, params, password="x" * 24)
+    assert "bob" not in cluster.connect().exec("user_list").output
+    cluster.output("user_create", bob, password="x" * 25)

@@ -1,0 +1,117 @@
+"""How the command line and Python find a cluster when there are several."""
+
+import asyncio
+import os
+
+import pytest
+import tiebeam
+
+from lab.cluster import lacking
+from lab.shell import Shell
+
+WHERE = "config get app/site"
+
+
+@pytest.fixture(scope="module")
+def sites(make_module_cluster):
+    sites = {name: make_module_cluster() for name in ("prod", "lab")}
+    for name, cluster in sites.items():
+        cluster.client.config_set("app/site", name)
+    return sites
+
+
+@pytest.fixture
+def shell(tmp_path, monkeypatch):
+    """A shell in an empty home, which is this process's, too."""
+    for name in list(os.environ):
+        if name.startswith(("TIEBEAM", "XDG")) and name not in ("TIEBEAM_BIN", "TIEBEAM_TESTS"):
+            monkeypatch.delenv(name)
+    # The socket is named so that a node of this machine is never called.
+    variables = {"HOME": str(tmp_path / "my home"), "TIEBEAM_SOCKET": str(tmp_path / "none")}
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    return Shell(variables)
+
+
+def login(cluster):
+    place = f"--url {cluster.nodes[0].url} --ca {cluster.ca_file}"
+    return f"login admin {place} --password-file {cluster.password_file}"
+
+
+def found_by_python():
+    async def awaited():
+        async with tiebeam.AsyncClient() as client:
+            return await client.config_get("app/site")
+
+    with tiebeam.Client() as client:
+        site = client.config_get("app/site")
+    assert asyncio.run(awaited()) == site
+    return site
+
+
+@pytest.mark.parametrize("terminal", [True, False])
+def test_each_cluster_keeps_its_login(sites, shell, terminal):
+    shell.terminal = terminal
+    for name, cluster in sites.items():
+        shell(f"{login(cluster)} --cluster {name}")
+    assert shell(f"--cluster prod {WHERE}") == "prod\n"
+    assert shell(WHERE, TIEBEAM_CLUSTER="lab") == "lab\n"
+    assert shell(f"{WHERE} --cluster prod", TIEBEAM_CLUSTER="lab") == "prod\n"
+    assert "admin" in shell("whoami --cluster prod")
+    shell("logout --cluster lab")
+    shell(f"{WHERE} --cluster lab", status=3)
+    assert shell(f"{WHERE} --cluster prod") == "prod\n"
+
+
+def test_the_flag_beats_the_address_in_a_variable(sites, shell):
+    shell(f"{login(sites['prod'])} --cluster prod")
+    lab = {key: text for key, text in sites["lab"].cli_environment().items() if "HOME" not in key}
+    assert shell(f"{WHERE} --cluster prod", **lab) == "prod\n"
+
+
+def test_a_mistyped_name_reaches_no_other_cluster(sites, shell, monkeypatch):
+    shell(login(sites["prod"]))
+    socket = str(sites["prod"].nodes[0].socket)
+    assert "labb" in shell(f"{WHERE} --cluster labb", status=2, TIEBEAM_SOCKET=socket)
+    shell(f"{login(sites['lab'])} --cluster ../lab", status=2)
+    monkeypatch.setenv("TIEBEAM_SOCKET", socket)
+    monkeypatch.setenv("TIEBEAM_CLUSTER", "labb")
+    with pytest.raises(ValueError, match="labb"):
+        found_by_python()
+
+
+def test_python_takes_the_variables_then_the_login_then_the_socket(sites, shell, monkeypatch):
+    if os.geteuid():
+        lacking("root, whom the socket lets in")
+    monkeypatch.setenv("TIEBEAM_SOCKET", str(sites["lab"].nodes[0].socket))
+    assert found_by_python() == "lab"
+    shell(login(sites["prod"]))
+    assert found_by_python() == "prod"
+    for name, value in sites["lab"].cli_environment().items():
+        if "HOME" not in name:
+            monkeypatch.setenv(name, value)
+    assert found_by_python() == "lab"
+
+
+def test_python_finds_a_login_by_its_name(sites, shell, monkeypatch):
+    shell(f"{login(sites['lab'])} --cluster lab")
+    shell(login(sites["prod"]))
+    monkeypatch.setenv("TIEBEAM_CLUSTER", "lab")
+    assert found_by_python() == "lab"
+
+
+def test_a_user_in_the_variables_beats_the_user_of_the_login(sites, shell, monkeypatch):
+    sites["prod"].user("alice", "exausers")
+    shell(login(sites["prod"]))
+    alice = {"TIEBEAM_USER": "alice", "TIEBEAM_PASSWORD_FILE": str(sites["prod"].password_file)}
+    assert "alice" in shell("whoami", **alice)
+    for name, value in alice.items():
+        monkeypatch.setenv(name, value)
+    with tiebeam.Client() as client:
+        assert client.info(client.exec("node_list").job_id)["user"] == "alice"
+
+
+def test_python_completes_the_names_of_jobs(sites):
+    listed = {line.split()[0] for line in sites["lab"].cli("jobs").stdout.splitlines()}
+    assert "node_list" in listed
+    assert {name for name in dir(sites["lab"].connect().jobs) if name[0] != "_"} == listed

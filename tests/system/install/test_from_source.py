@@ -1,0 +1,65 @@
+"""pip and cargo in a clean home. A git URL installs what is committed."""
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from lab.cluster import PORT, need, own_address
+from lab.container import CHECKOUT
+from lab.neighbour import printed_by
+
+FIRST_JOB = "import tiebeam; print(tiebeam.Client().jobs.node_list().output['11']['name'])"
+
+
+def in_home(home, **more):
+    """Options for a process. Variables that lead to the registries stay."""
+    dropped = ("TIEBEAM", "XDG", "PYTHON", "CARGO_HOME", "CARGO_TARGET_DIR")
+    kept = {key: value for key, value in os.environ.items() if not key.startswith(dropped)}
+    # The checkout may belong to another user.
+    (home / ".gitconfig").write_text(
+        f"[safe]\ndirectory = {CHECKOUT}\ndirectory = {CHECKOUT}/.git\n"
+    )
+    return {"cwd": home, "env": kept | more | {"HOME": str(home)}}
+
+
+@pytest.mark.parametrize(
+    "source",
+    [CHECKOUT / "client/python", f"git+{CHECKOUT.as_uri()}#subdirectory=client/python"],
+    ids=["folder", "git"],
+)
+def test_the_wheel_has_its_licence_and_runs_a_job(make_cluster, tmp_path, source):
+    need("git")
+    python = tmp_path / "venv/bin/python"
+    printed_by(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv")
+    pip = [sys.executable, "-m", "pip", "--python", python]
+    printed_by(*pip, "install", "--no-compile", source, timeout=280, **in_home(tmp_path))
+    (licence,) = tmp_path.glob("venv/lib/*/site-packages/tiebeam-*.dist-info/**/LICENSE")
+    assert licence.read_text() == (CHECKOUT / "LICENSE").read_text()
+    options = in_home(tmp_path, **make_cluster().cli_environment())
+    assert printed_by(python, "-c", FIRST_JOB, **options) == "n11\n"
+
+
+@pytest.mark.long
+@pytest.mark.timeout(7200)
+@pytest.mark.parametrize(
+    "sources",
+    [
+        [["--git", CHECKOUT.as_uri(), "tiebeamd", "tiebeam"]],
+        [["--path", CHECKOUT / "daemon"], ["--path", CHECKOUT / "client"]],
+    ],
+    ids=["git", "path"],
+)
+def test_cargo_installs_programs_that_run_a_job(tmp_path, tmp_path_factory, sources):
+    # rustup would look for its toolchains in the new home.
+    tools = Path(printed_by(need("rustc"), "--print", "sysroot", cwd=CHECKOUT).strip(), "bin")
+    options = in_home(tmp_path, PATH=f"{tools}:{os.defpath}")
+    target = tmp_path_factory.getbasetemp() / "cargo-target"
+    for source in sources:
+        install = [tools / "cargo", "install", "--locked", "--target-dir", target, *source]
+        printed_by(*install, timeout=3500, **options)
+    programs = tmp_path / ".cargo/bin"
+    assert sorted(path.name for path in programs.iterdir()) == ["tiebeam", "tiebeamd"]
+    dev = [programs / "tiebeamd", "dev", "--nodes", "1", "--listen", f"{own_address()}:{PORT}"]
+    assert "name: n11" in printed_by(*dev, "--exec", "tiebeam exec node_list", **options)

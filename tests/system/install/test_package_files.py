@@ -1,0 +1,72 @@
+"""What `etc/debian/build` makes."""
+
+import hashlib
+import os
+import subprocess
+
+import pytest
+
+from lab.cluster import need
+from lab.neighbour import printed_by
+
+
+@pytest.fixture(scope="module")
+def built(build, tmp_path_factory):
+    folder = build(tmp_path_factory.mktemp("built"))
+    assert sorted(path.name.split("_")[0] for path in folder.glob("*.deb")) == [
+        "tiebeam",
+        "tiebeamd",
+    ]
+    return folder
+
+
+@pytest.fixture(scope="module")
+def unpacked(built, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("unpacked")
+    for package in built.glob("*.deb"):
+        printed_by("dpkg-deb", "--extract", package, folder)
+    return folder
+
+
+def digests(folder):
+    files = (path for path in folder.rglob("*") if path.is_file())
+    return {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in files}
+
+
+def test_lintian_finds_nothing(built):
+    argv = [need("lintian"), "--allow-root", "--fail-on", "error,warning", *built.glob("*.deb")]
+    print(printed_by(*argv, "--show-overrides", timeout=280))
+
+
+def test_man_has_no_warning_about_any_page(unpacked):
+    pages = list(unpacked.glob("usr/share/man/man*/*"))
+    assert {"tiebeam", "tiebeamd"} <= {page.name.split(".")[0] for page in pages}
+    variables = os.environ | {"LC_ALL": "C.UTF-8", "MANWIDTH": "80"}
+    for page in pages:
+        argv = [need("man"), "--warnings", "--local-file", page]
+        shown = subprocess.run(argv, env=variables, capture_output=True, text=True, check=True)
+        assert shown.stderr == "", page.name
+        assert "SYNOPSIS" in shown.stdout
+
+
+def test_another_folder_time_zone_and_umask_give_the_same_bytes(build, built, tmp_path):
+    assert digests(build(tmp_path / "other folder", umask=0o077, TZ="JST-9")) == digests(built)
+
+
+def test_the_archive_has_the_programs_and_units_of_the_packages(built, unpacked, tmp_path):
+    (archive,) = built.glob("*.tar.gz")
+    # Unpacked over /, a folder /lib would replace this link, and no program would start any more.
+    (tmp_path / "usr/lib").mkdir(parents=True)
+    (tmp_path / "lib").symlink_to("usr/lib")
+    tmp_path.chmod(0o755)
+    printed_by("tar", "-C", tmp_path, "-xf", archive)
+    assert (tmp_path / "lib").is_symlink()
+    assert tmp_path.stat().st_mode & 0o777 == 0o755
+    assert digests(tmp_path / "usr/bin") == digests(unpacked / "usr/bin")
+    assert {"tiebeamd.service", "tiebeam.conf"} <= set(digests(tmp_path / "usr/lib"))
+
+
+def test_nothing_is_built_without_a_maintainer(build, tmp_path):
+    with pytest.raises(AssertionError, match="TIEBEAM_MAINTAINER"):
+        build(tmp_path, TIEBEAM_MAINTAINER="")
+    assert not digests(tmp_path)
