@@ -1,0 +1,162 @@
+"""Every page on a busy day: for eyes, screen readers, phones and keyboards.
+
+TIEBEAM_SCREENSHOTS names a folder for pictures of the pages.
+"""
+
+import contextlib
+import os
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import expect
+
+from lab.browser import Profile, button, row, shown_job, start_script, visit
+from lab.cluster import PASSWORD, wait_for
+
+LOOKS = {"dark": ("dark", 1280), "narrow": ("light", 390), "light": ("light", 1280)}
+# The address of each page, and a text that comes with its last values.
+PAGES = {
+    "overview": ("", "40 %"),
+    "devices": ("devices", "device_reboot"),
+    "jobs": ("jobs", "40 %"),
+    "job-parts": ("jobs/{update}", "40 %"),
+    "job-plan": ("jobs/{plan}", "Do the plan"),
+    "job-change": ("jobs/{change}", "Undo"),
+    "job-output": ("jobs/{command}", "volume 8: clean"),
+    "catalogue": ("start", "user_create"),
+    "form": ("start/user_create?username=carol", "password"),
+    "preview": ("start/config_set?path=app/web/workers&value=32", "Preview against"),
+    "config": ("config", "Changes"),
+    "config-diff": ("config/app?from={revision}", "Two revisions"),
+    "history": ("history", "app/web"),
+    "permits": ("permits", "Do the plan"),
+}
+FINDINGS = """async () => (await axe.run({resultTypes: ["violations"]})).violations.flatMap(
+    (rule) => rule.nodes.map((node) => `${rule.id}: ${node.html} ${node.failureSummary}`))"""
+WATCH_FOCUS = """() => {
+    const all = [...document.querySelectorAll("a, button, input, select, textarea, summary")];
+    window.unreached = new Set(all.filter((one) => one.checkVisibility() && !one.disabled));
+    addEventListener("focusin", ({target}) => {
+        if (getComputedStyle(target).outlineStyle !== "none") unreached.delete(target);
+    });
+    return unreached.size + document.querySelectorAll("[tabindex]").length;
+}"""
+
+
+def add_machines(site):
+    shape = {"targets": {"BIOS": "1.8.2"}, "device": {"groups": ["web"]}}
+    bmcs = [site.machine(f"web-0{at}", ssh=at <= 3, **shape) for at in range(1, 6)]
+    for version in ("1.8.2", "1.15.2"):
+        site.image("BIOS", version, name=f"r1-bios-{version}")
+    bmcs[0].gate("write")
+    bmcs[1].gate("write")
+    bmcs[4].host.lose_power()
+    rules = {
+        # A machine on loopback is only `hung` where the system ignores pings.
+        "10-hung": {"when": {"state": ["hung", "partly"]}, "do": "device_reboot"},
+        "05-off": {"when": {"power": "off"}, "do": "device_power", "with": {"to": "on"}},
+    }
+    for name, rule in rules.items():
+        site.cluster.output("device_define", {"what": "advice", "name": name, "as": rule})
+
+
+@pytest.fixture(scope="module")
+def day(site, cluster):
+    """The ids in the pages' addresses."""
+    add_machines(site)
+    alice = cluster.user("alice", "exaadm")
+    cluster.user("bob", "exausers")
+    cluster.output("permit_issue", to="bob", may=["device_reboot"], devices="group:web", ttl_s=7200)
+    first = cluster.exec("config_set", path="app/web", value={"workers": 8, "debug": True})
+    second = {"path": "app/web", "value": {"workers": 16, "upstream": "db.example:5432"}}
+    ids = {"revision": first.revision}
+    ids["change"] = alice.start("config_set", second, reason="more load before the sale")
+    script = "seq -f 'volume %g: clean' 8; echo 'volume 9: 2 bad blocks'; exit 1"
+    ids["command"] = start_script(alice, cluster.master(), script)
+    ids["plan"] = cluster.output("firmware_update", devices="web-03")["plan"]
+    update = {"devices": "web-[01-02]", "unseen": True, "batch": 2}
+    ids["update"] = alice.start("firmware_update", update, reason="CHG 812")
+    wait_for("writes", lambda: str(alice.info(ids["update"]).get("parts")).count("40 %") >= 2)
+    next(node for node in reversed(cluster.nodes) if node is not cluster.master()).kill9()
+    wait_for("a problem", lambda: cluster.output("cluster_info")["health"]["problems"], pause=1)
+    return ids
+
+
+@pytest.fixture(scope="module")
+def page(browser, cluster, day):
+    with contextlib.closing(Profile(browser)) as profile:
+        yield profile.open(cluster.master())
+
+
+def findings(page, name, node_modules):
+    found = []
+    page.evaluate((node_modules / "axe-core/axe.min.js").read_text())
+    for look, (scheme, width) in LOOKS.items():
+        page.emulate_media(color_scheme=scheme)
+        page.set_viewport_size({"width": width, "height": 720})
+        if folder := os.environ.get("TIEBEAM_SCREENSHOTS"):
+            path = Path(folder, f"{look}-{name}.png")
+            page.screenshot(path=path, full_page=True, caret="initial")
+        found += [f"{look}: {finding}" for finding in page.evaluate(FINDINGS)]
+        if page.evaluate("document.documentElement.scrollWidth") > width:
+            found.append(f"{look}: the page is wider than the window")
+    return "\n".join(found)
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_axe_finds_nothing_and_tab_reaches_every_control(page, day, node_modules, name):
+    path, text = PAGES[name]
+    visit(page, path.format(**day))
+    if name == "preview":
+        button(page, "Preview").press("Enter")
+    expect(page.locator("main")).to_contain_text(text)
+    assert not (found := findings(page, name, node_modules)), found
+    for _ in range(page.evaluate(WATCH_FOCUS) + 2):
+        page.keyboard.press("Tab")
+    assert not page.evaluate("[...unreached].filter((e) => e.isConnected).map((e) => e.outerHTML)")
+
+
+def test_the_keyboard_alone_logs_in_finds_a_job_and_starts_it(profile, cluster, node_modules):
+    page = profile.open(cluster.master(), "start", user=None)
+
+    def tab_to(control):
+        for _ in range(40):
+            page.keyboard.press("Tab")
+            if control.evaluate("(one) => one === document.activeElement"):
+                return
+        pytest.fail(f"Tab does not reach {control}")
+
+    expect(page.get_by_label("User")).to_be_focused()
+    assert not findings(page, "login", node_modules)
+    page.keyboard.type("admin")
+    tab_to(page.get_by_label("Password"))
+    page.keyboard.type(f"{PASSWORD}\n")
+    expect(button(page, "config_set")).to_be_visible()
+    page.keyboard.type("/config_set")
+    expect(button(page, "user_create")).to_be_hidden()
+    for control, keys in [
+        (button(page, "config_set"), "\n"),
+        (page.get_by_label("path", exact=True), "app/keys"),
+        (page.get_by_label("value", exact=True), "7"),
+        (button(page, "Preview"), "\n"),
+        (button(page, "Start"), "\n"),
+    ]:
+        expect(control).to_be_visible()
+        tab_to(control)
+        page.keyboard.type(keys)
+    shown_job(page, "ok")
+    assert cluster.client.config_get("app/keys") == 7
+
+
+def test_problems_come_first_and_parts_stand_below_their_whole(page, cluster):
+    visit(page, "")
+    expect(page.locator("main h2").first).to_have_text("Problems")
+    [dead] = [node for node in cluster.nodes if not node.running]
+    expect(page.locator(".notice.bad").first).to_contain_text(str(dead.id))
+    visit(page, "jobs")
+    names = ["firmware_update", *2 * ["firmware_full_update", "firmware_flash"]]
+    expect(row(page, "running")).to_contain_text(names)
+    assert [one.locator(".step").count() for one in row(page, "running").all()] == [0, 1, 2, 1, 2]
+    expect(row(page, "firmware_flash")).to_contain_text(["40 %", "40 %"])
+    expect(row(page, "firmware_flash").get_by_role("progressbar")).to_have_count(2)
+    expect(row(page, "cluster_info")).to_have_count(0)

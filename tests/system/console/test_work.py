@@ -1,0 +1,240 @@
+"""What people do in the console, on a member that is not the master."""
+
+import json
+import re
+from datetime import datetime, timedelta
+
+import pytest
+from playwright.sync_api import expect
+
+from lab.browser import (
+    button,
+    fill,
+    log_in,
+    preview_and_start,
+    row,
+    shown_job,
+    start_script,
+    visit,
+)
+from lab.cluster import wait_for
+from lab.fleet import Fleet
+
+
+@pytest.fixture
+def page(profile, follower):
+    return profile.open(follower)
+
+
+def test_from_login_to_logout_the_log_of_the_browser_stays_empty(profile, page, cluster):
+    button(page, "Start a job").click()
+    button(page, "command_run").click()
+    page.get_by_text("More", exact=True).click()
+    fill(page, argv="/bin/sh\n-c\necho begun; sleep 300", nodes="11", Reason="a trial")
+    button(page, "Start").click()
+    job = shown_job(page, "running")
+    expect(page.locator(".output")).to_have_text("begun")
+    page.once("dialog", lambda question: question.accept())
+    button(page, "Cancel").click()
+    shown_job(page, "cancelled")
+    assert cluster.client.info(job)["reason"] == "a trial"
+
+    cluster.output("config_set", path="app/shop/colour", value="blue")
+    visit(page, "config/app/shop")
+    button(page, "Edit").click()
+    fill(page, value="red")
+    change = preview_and_start(page)
+    expect(page.locator("del, ins")).to_have_text(['"blue"', '"red"'])
+    cluster.output("config_set", path="app/elsewhere", value=1)
+    visit(page, "config/app/shop")
+    expect(row(page, "Edit").locator("td")).to_contain_text(['"red"', "admin", change])
+    button(page, "Roll back to this").click()
+    preview_and_start(page)
+    assert cluster.client.config_get("app/shop/colour") == "blue"
+    assert cluster.client.config_get("app/elsewhere") == 1
+
+    with page.expect_event("load"):
+        button(page, "Log out").click()
+    expect(page.locator("dialog")).to_be_visible()
+    expect(page.locator("main")).not_to_contain_text("colour")
+    assert (profile.context.cookies(), profile.log) == ([], [])
+
+
+def test_a_preview_is_stale_only_after_a_change_of_its_own_place(page, cluster):
+    cluster.output("config_set", path="app/seats", value=1)
+    visit(page, f"start/config_set?path=app/seats&value={2**63 - 1}")
+    button(page, "Preview").click()
+    expect(page.locator("del")).to_have_text("1")
+    cluster.output("config_set", path="app/seats", value=2)
+    button(page, "Start").click()
+    expect(page.get_by_role("alert")).to_contain_text("preview")
+    expect(button(page, "Start")).to_be_hidden()
+    assert cluster.client.config_get("app/seats") == 2
+    button(page, "Preview").click()
+    expect(page.locator("del")).to_have_text("2")
+    cluster.output("config_set", path="app/tables", value=3)
+    button(page, "Start").click()
+    shown_job(page, "ok")
+    assert cluster.client.config_get("app/seats") == 2**63 - 1
+    button(page, "Undo").click()
+    preview_and_start(page)
+    assert cluster.client.config_get("app/seats") == 2
+
+
+def test_a_form_marks_the_wrong_field_and_keeps_a_password_out_of_addresses(page, cluster):
+    visit(page, "start/user_create?username=dora&userid=many&group=exausers&password=planted")
+    expect(page.locator("main [type=password]")).to_have_value("")
+    fill(page, password="1234567890123")
+    button(page, "Preview").click()
+    expect(page.locator("[aria-invalid=true]")).to_have_value("many")
+    fill(page, userid="3001")
+    preview_and_start(page)
+    assert "dora" in str(cluster.connect("dora", "1234567890123").call("user_state", []))
+    assert "1234567890123" not in page.content()
+    button(page, "Run again").click()
+    expect(page.get_by_label("userid", exact=True)).to_have_value("3001")
+    assert "password" not in page.url
+
+
+def test_a_job_for_tomorrow_waits(page, cluster):
+    visit(page, "start/config_set?path=app/later&value=1")
+    page.get_by_text("More", exact=True).click()
+    tomorrow = (datetime.now() + timedelta(days=1)).replace(second=0, microsecond=0)
+    page.get_by_label("Not before").fill(tomorrow.isoformat(timespec="minutes"))
+    scheduling = cluster.client.info(preview_and_start(page, "waiting"))["scheduling"]
+    assert datetime.fromisoformat(scheduling["not_before"]) == tomorrow.astimezone()
+
+
+@pytest.mark.long
+def test_every_job_has_a_form_that_admin_may_send(page, cluster):
+    refused = {}
+    for job in cluster.client.call("job_list", []):
+        visit(page, f"start/{job}")
+        if page.locator("#job-form button").is_disabled():
+            refused[job] = page.locator("button:disabled + small").text_content()
+    assert not refused, str(refused)
+
+
+def test_a_permit_lets_its_holder_follow_advice_until_it_is_revoked(page, site, cluster):
+    def become(user):
+        with page.expect_event("load"):
+            button(page, "Log out").click()
+        log_in(page, user)
+
+    mine, other = site.machine("lab-1"), site.machine("lab-2")
+    mine.host.lose_power()
+    other.host.lose_power()
+    rule = {"when": {"power": "off"}, "do": "device_power", "with": {"to": "on"}}
+    cluster.output("device_define", {"what": "advice", "name": "off", "as": rule})
+    cluster.user("carol", "monitor")
+    button(page, "Permits").click()
+    button(page, "Issue a permit").click()
+    fill(page, to="carol", may="device_power/on", devices="lab-1")
+    preview_and_start(page)
+
+    become("carol")
+    button(page, "Devices").click()
+    expect(button(row(page, "lab-2"), "device_power on")).to_be_disabled()
+    expect(row(page, "lab-2")).to_contain_text(re.compile("permit|exaadm"))
+    button(row(page, "lab-1"), "device_power on").click()
+    button(page, "Preview").click()
+    expect(button(page, "Start")).to_be_visible()
+    assert not mine.host.resets
+    button(page, "Start").click()
+    shown_job(page, "ok")
+    assert (mine.host.resets, other.host.resets) == (["On"], [])
+
+    become("admin")
+    button(page, "Permits").click()
+    button(row(page, "carol"), "Revoke").click()
+    preview_and_start(page)
+    assert cluster.output("permit_list") == []
+
+
+def test_a_plan_waits_among_the_permits_until_it_is_done(page, site):
+    fleet = Fleet(site)
+    bmc = fleet.machine()
+    gate = bmc.gate("write")
+    button(page, "Permits").click()
+    button(row(page, fleet.plan()["plan"]), "Do the plan").click()
+    preview_and_start(page, "running")
+    expect(row(page, "firmware_flash")).to_contain_text("40 %")
+    gate.open()
+    shown_job(page, "ok")
+    expect(row(page, "firmware_full_update").locator(".badge")).to_have_text("ok")
+    assert bmc.writes == [("PSU", "2.0")]
+    button(page, "Permits").click()
+    expect(page.get_by_text("No firmware plan waits.")).to_be_visible()
+
+
+def test_the_pages_of_a_user_show_nothing_of_other_jobs(profile, follower, cluster):
+    bob = cluster.user("bob", "exausers")
+    foreign = start_script(cluster.client, follower, "echo salaries; sleep 300")
+    page = profile.open(follower, "jobs", "bob")
+    own = bob.exec("user_passwd", {"username": "bob", "password": "x" * 20}, dry_run=True).job_id
+    expect(page.locator("tbody td:first-child")).to_have_text([own])
+    for path in ("", "jobs?user=admin", "history", "config", f"jobs/{foreign}"):
+        visit(page, path)
+        expect(page.locator(".card, .notice").first).to_be_visible()
+        expect(page.locator("main")).not_to_contain_text(re.compile("command_run|salaries"))
+    visit(page, "start/user_create")
+    expect(button(page, "Preview")).to_be_disabled()
+    expect(page.locator("button:disabled + small")).to_contain_text("exaadm")
+    assert cluster.client.cancel(foreign) != "too_late"
+
+
+def test_the_address_from_the_command_line_logs_in_once(profile, cluster):
+    printed = cluster.cli("console", "--print")
+    page = profile.context.new_page()
+    page.goto(printed.stdout.strip())
+    expect(page.locator(".account")).to_contain_text("admin")
+    assert "code" not in page.url
+    profile.context.clear_cookies()
+    page.close()
+    page = profile.context.new_page()
+    page.goto(printed.stdout.strip())
+    expect(page.locator("dialog")).to_contain_text("used up")
+    assert not profile.context.cookies()
+
+
+def test_a_foreign_page_can_link_to_the_console_but_its_form_does_nothing(page, follower, cluster):
+    change = ["config_set", {"params": {"path": "app/forged", "value": "="}}]
+    call = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": change})
+    name, _, value = call.partition("=")
+    body = f"""<form method="post" enctype="text/plain" action="{follower.url}/console/rpc">
+        <input name='{name}' value='{value}'><button>Send</button></form>
+        <a href="{follower.url}/console/start/config_set?path=app/forged&value=1">Look</a>"""
+    # Another port of the same host is the worst case: the browser adds the cookie.
+    foreign = f"https://{follower.host}:8443/"
+    page.route(f"{foreign}**", lambda route: route.fulfill(content_type="text/html", body=body))
+    page.goto(foreign)
+    with page.expect_navigation() as sent:
+        button(page, "Send").click()
+    assert sent.value.status in (401, 403) and sent.value.request.header_value("cookie")
+    page.goto(foreign)
+    button(page, "Look").click()
+    expect(page.get_by_label("path", exact=True)).to_have_value("app/forged")
+    assert cluster.exec("config_get", path="app/forged").name == "FAILED"
+
+
+@pytest.fixture
+def impatient(follower):
+    follower.settings["console.idle_s"] = 6
+    follower.restart()
+    yield follower
+    del follower.settings["console.idle_s"]
+    follower.restart()
+
+
+def test_keys_renew_a_session_and_its_end_keeps_what_was_typed(impatient, profile):
+    page = profile.open(impatient, "start/config_set")
+    first = profile.context.cookies()
+    wait_for(
+        "a renewal", lambda: page.keyboard.press("Shift") or profile.context.cookies() != first
+    )
+    fill(page, path="app/late")
+    other = profile.open(impatient, user=None)
+    expect(page.locator("dialog")).to_contain_text("Your session has ended")
+    log_in(other)
+    expect(page.locator("dialog")).to_be_hidden()
+    expect(page.get_by_label("path", exact=True)).to_have_value("app/late")

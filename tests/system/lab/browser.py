@@ -1,0 +1,94 @@
+"""Headless Chromium, and what a person does with the console in it."""
+
+import contextlib
+import getpass
+
+from playwright.sync_api import expect, sync_playwright
+
+from .cluster import PASSWORD, PATIENCE, need
+
+COMMANDS = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
+
+
+@contextlib.contextmanager
+def launcher():
+    """Yields a function that starts Chromium with more flags."""
+    path = need("chromium")
+    # Playwright turns the browser's background traffic off by itself.
+    flags = ["--disable-gpu", "--disable-quic", "--no-proxy-server", "--ignore-certificate-errors"]
+    expect.set_options(timeout=PATIENCE * 1000 / 2)
+    with sync_playwright() as driver:
+        yield lambda *more: driver.chromium.launch(executable_path=path, args=[*flags, *more])
+
+
+class Profile:
+    """Tabs that share their cookies and storage."""
+
+    def __init__(self, browser):
+        self.context = browser.new_context(viewport={"width": 1280, "height": 720})
+        self.context.set_default_timeout(PATIENCE * 1000 / 2)
+        self.log = []
+        self.context.on("console", lambda message: self._note(message.type, message.text))
+        self.context.on("weberror", lambda thrown: self._note("thrown", thrown.error))
+
+    def _note(self, level, text):
+        # The browser hides this level, where its password manager gives hints.
+        if level != "verbose":
+            self.log.append(f"{level}: {text}")
+
+    def open(self, node, path="", user="admin"):
+        """A new tab. With `user=None` nobody logs in."""
+        page = self.context.new_page()
+        page.goto(f"{node.url}/console/{path}")
+        if user:
+            log_in(page, user)
+        return page
+
+    def close(self):
+        self.context.close()
+        # Tests provoke refused requests. Nothing excuses any other message.
+        others = [line for line in self.log if "Failed to load resource" not in line]
+        assert not others, others
+
+
+def log_in(page, user="admin"):
+    dialog = page.locator("dialog")
+    dialog.get_by_label("User").fill(user)
+    dialog.get_by_label("Password").fill(PASSWORD)
+    page.keyboard.press("Enter")
+    expect(dialog).to_be_hidden()
+
+
+def visit(page, path):
+    page.goto(f"{page.url.partition('/console/')[0]}/console/{path}")
+
+
+def button(within, name):
+    """A button, or a link that leads to a form."""
+    named = {"name": name, "exact": True}
+    return within.get_by_role("button", **named).or_(within.get_by_role("link", **named))
+
+
+def row(page, text):
+    return page.locator("tbody tr").filter(has_text=text)
+
+
+def fill(page, **fields):
+    for name, text in fields.items():
+        page.get_by_label(name, exact=True).fill(text)
+
+
+def shown_job(page, state):
+    """Waits for a job's page in this state, and returns the job's id."""
+    expect(page.locator("h1 .badge")).to_have_text(state)
+    return page.url.rpartition("/")[2]
+
+
+def preview_and_start(page, state="ok"):
+    button(page, "Preview").click()
+    button(page, "Start").click()
+    return shown_job(page, state)
+
+
+def start_script(client, node, script):
+    return client.start("command_run", {"argv": ["/bin/sh", "-c", script], "nodes": [node.id]})
