@@ -81,7 +81,8 @@ def test_installing_starts_nothing(installed):
 
 def test_init_and_enable_give_a_cluster_that_root_reaches(machines):
     for status in everywhere(machines, "tiebeam status"):
-        assert all(word in status for word in ("prod", "n11", "n12", "n13"))
+        assert "name: prod" in status
+        assert all(f'"{node}": voter' in status for node in machines)
         assert OUTDATED not in status
     assert machines[11].run(f"stat -c '%U %G %a' {DATA}") == "root tiebeam 710"
 
@@ -129,7 +130,7 @@ def test_a_restart_that_would_cost_the_majority_is_declined(machines):
     machines[13].run("systemctl stop tiebeamd")
     before = pids(machines)
     said = machines[11].run("! tiebeam exec node_restart nodes: 12 2>&1")
-    assert "declined" in said
+    assert "DECLINED" in said
     assert "majority" in said
     assert pids(machines) == before
 
@@ -137,7 +138,7 @@ def test_a_restart_that_would_cost_the_majority_is_declined(machines):
 def test_a_restart_without_systemd_is_declined(make_cluster):
     cluster = make_cluster()
     said = cluster.cli("exec", "node_restart", "nodes=all", check=False).stderr
-    assert "declined" in said
+    assert "DECLINED" in said
     assert "systemd" in said
     assert cluster.nodes[0].running
 

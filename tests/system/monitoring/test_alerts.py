@@ -1,0 +1,102 @@
+"""`promtool test rules`: two hours of three nodes, healthy or with one trouble."""
+
+import json
+import re
+from pathlib import Path
+
+import yaml
+
+from lab.cluster import need
+from lab.neighbour import printed_by
+
+RULES = Path(__file__).parents[3] / "etc/monitoring/alerts.yml"
+DAY, GIB = 86400, 2**30
+GROWS = "0+10"
+
+# The healthy and the troubled series: a value, or `start+growth` in a minute.
+SERIES = {
+    "up": (1, 0),
+    "is_master": (1, 0),
+    "damaged": (None, 1),
+    "problems": (0, 1),
+    "members": (3, None),
+    "members_online": (3, 2),
+    "term": (2, GROWS),
+    "clock_suspect": (0, 1),
+    "jobs_total": (1, GROWS),
+    "replans_total": ("0+1", "0+900"),
+    "hand_edits_total": (0, GROWS),
+    "snapshots_failed_total": (1, GROWS),
+    "peer_refused_total": (1, GROWS),
+    "peer_dates_wrong_total": (1, GROWS),
+    "peer_streams_total": (4, GROWS),
+    "peer_frames_received_total": ("0+600", 600),
+    "peer_frames_dropped_total": (5, "0+600"),
+    "certificate_node_end_seconds": (31 * DAY, 29 * DAY),
+    "certificate_clients_end_seconds": (31 * DAY, 29 * DAY),
+    "certificate_authority_end_seconds": (31 * DAY, 29 * DAY),
+    # A busy node's file is always a little behind.
+    "config_revision": ("2+600", None),
+    "published_revision": ("1+600", 1),
+    "live_jobs": (50, 100_001),
+    "waiting_jobs": (0, "0+100"),
+    "waiting_calls": (50, 4900),
+    "locks_in_doubt": (0, 1),
+    "request_ids_dropped_early": (1, GROWS),
+    "history_bytes_max": (20 * GIB, None),
+    "history_bytes": (15 * GIB, 17 * GIB),
+    "history_floor": (0, None),
+    "history_whole_from": (1, 500),
+    "history_lag_records": (10, 1001),
+    "history_gap_records": (0, 500),
+    "history_index_out_of_use": (0, 1),
+    "log_stalls": (0, 1),
+    "log_held_back_entries": (0, "0+1000"),
+    "blobs_short": (0, 1),
+    "disk_bytes": (100 * GIB, None),
+    "disk_free_bytes": (50 * GIB, GIB),
+    "disk_reserve_bytes": (GIB // 16, 0),
+}
+
+
+def scraped(troubled):
+    """All series. The trouble is on the master, n11."""
+    for node in ("n11", "n12", "n13"):
+        labels = f'job="tiebeam",instance="{node}"'
+        yield {"series": f'tiebeam_jobs_total{{{labels},outcome="ok"}}', "values": "0+600x120"}
+        for name, (healthy, trouble) in SERIES.items():
+            value = trouble if (node, name) == ("n11", troubled) else healthy
+            value = 0 if name == "is_master" and node != "n11" else value
+            metric = name if name == "up" else f"tiebeam_{name}"
+            more = ',outcome="indeterminate"' if name == "jobs_total" else ""
+            if value is not None:
+                steps = value if isinstance(value, str) else f"{value}+0"
+                yield {"series": f"{metric}{{{labels}{more}}}", "values": f"{steps}x120"}
+
+
+def case(troubled, pattern, expected):
+    fired = f'count_over_time(ALERTS{{alertstate="firing",alertname=~"{pattern}"}}[2h])'
+    samples = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in expected]
+    check = {"expr": f"group by (alertname) ({fired})", "eval_time": "2h", "exp_samples": samples}
+    return {"interval": "1m", "input_series": list(scraped(troubled)), "promql_expr_test": [check]}
+
+
+def promtool(folder, cases):
+    tests = {"rule_files": [str(RULES)], "evaluation_interval": "2m", "tests": cases}
+    (folder / "cases.yml").write_text(json.dumps(tests))
+    return printed_by(need("promtool"), "test", "rules", folder / "cases.yml")
+
+
+def test_no_rule_fires_in_a_healthy_cluster(tmp_path):
+    assert "SUCCESS" in promtool(tmp_path, [case(None, ".+", [])])
+
+
+def test_each_rule_fires_on_the_trouble_of_its_first_metric(tmp_path):
+    cases = []
+    for group in yaml.safe_load(RULES.read_text())["groups"]:
+        for rule in group["rules"]:
+            names = re.findall(r"(?<=tiebeam_)\w+|\bup\b", rule["expr"])
+            troubled = next(name for name in names if SERIES[name][1] is not None)
+            cases.append(case(troubled, rule["alert"], [rule["alert"]]))
+    assert "SUCCESS" in promtool(tmp_path, cases)
+    print(f"{len(cases)} rules fire")
