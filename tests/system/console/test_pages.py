@@ -53,7 +53,7 @@ def add_machines(site):
     bmcs[4].host.lose_power()
     rules = {
         # A machine on loopback is only `hung` where the system ignores pings.
-        "10-hung": {"when": {"state": ["hung", "partly"]}, "do": "device_reboot"},
+        "10-hung": {"when": {"state": ["hung", "partly", "unknown"]}, "do": "device_reboot"},
         "05-off": {"when": {"power": "off"}, "do": "device_power", "with": {"to": "on"}},
     }
     for name, rule in rules.items():

@@ -53,6 +53,12 @@ def test_from_login_to_logout_the_log_of_the_browser_stays_empty(profile, page, 
     assert cluster.client.config_get("app/shop/colour") == "blue"
     assert cluster.client.config_get("app/elsewhere") == 1
 
+    # On a slow line, the page lives on for a moment after its token has ended.
+    page.evaluate("""() => {
+        const send = fetch;
+        const late = (answer) => new Promise((give) => setTimeout(give, 1000, answer));
+        window.fetch = (to, how) => send(to, how).then(how.method === "DELETE" ? late : null);
+    }""")
     with page.expect_event("load"):
         button(page, "Log out").click()
     expect(page.locator("dialog")).to_be_visible()
