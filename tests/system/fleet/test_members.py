@@ -1,0 +1,103 @@
+"""Updating the machines on which the cluster itself runs."""
+
+import pytest
+
+from lab.cluster import wait_for
+from lab.fleet import ENDS, counts, end_update
+
+
+@pytest.fixture(scope="module")
+def site_options():
+    return {"size": 3}
+
+
+@pytest.fixture(autouse=True)
+def whole_cluster(fleet, cluster):
+    yield
+    for node in cluster.nodes:
+        if not node.running:
+            node.start()
+    cluster.output("device_set", devices=fleet.devices, unset=["node"])
+
+
+def suspended(cluster):
+    nodes = cluster.client.config_get("nodes")
+    return [int(node_id) for node_id, entry in nodes.items() if entry.get("suspended")]
+
+
+def online(cluster):
+    return [int(node_id) for node_id in cluster.output("node_state")["online"]]
+
+
+def followers(cluster):
+    master = cluster.master()
+    return [node for node in cluster.nodes if node is not master]
+
+
+def test_members_go_last_and_one_by_one_and_the_master_hands_over(fleet, cluster):
+    left = {node: fleet.machine(["BIOS"], device={"node": node.id}) for node in cluster.nodes}
+    starts = {node: bmc.gate("boot") for node, bmc in left.items()}
+    plain = fleet.machine().gate("write")
+    job = fleet.begin(batch=4)
+    plain.wait()
+    assert suspended(cluster) == []
+    plain.open()
+    while left:
+        [node] = wait_for("a restart", lambda: [n for n in left if starts[n].reached.is_set()])
+        bmc = left.pop(node)
+        assert cluster.master() is not node and suspended(cluster) == [node.id]
+        assert f"//{node.host}:" not in bmc.posts[0]["ImageURI"]
+        # The machine is back before its daemon is.
+        node.kill9()
+        starts[node].open()
+        assert not fleet.client.wait(job, 2) and not any(other.posts for other in left.values())
+        node.start()
+    assert counts(cluster.result(job).check().output) == {"updated": 4}
+    assert suspended(cluster) == []
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_a_member_is_resumed_after_every_end(fleet, cluster, end):
+    node = followers(cluster)[0]
+    bmc = fleet.machine(device={"node": node.id})
+
+    def is_out():
+        assert suspended(cluster) == [node.id] and fleet.site.held(bmc.name)["undo"] == ["node"]
+        assert "'write nodes'" not in str(cluster.output("lock_list"))
+
+    end_update(fleet, bmc, end, is_out)
+    assert suspended(cluster) == []
+
+
+def test_a_member_that_was_suspended_stays_so(fleet, cluster):
+    node = followers(cluster)[0]
+    fleet.machine(device={"node": node.id})
+    cluster.output("node_suspend", nid=node.id)
+    fleet.update().check()
+    assert suspended(cluster) == [node.id]
+    cluster.output("node_resume", nid=node.id)
+
+
+def test_a_damaged_copy_is_replaced_before_a_bmc_gets_it(fleet, cluster):
+    bmc = fleet.machine()
+    digest = fleet.client.config_get(f"firmware/images/{fleet.image('PSU', '2.0')}/file/sha256")
+    copies = [node.data / "images" / digest for node in (cluster.master(), *followers(cluster))]
+    wait_for("three copies", lambda: all(copy.exists() for copy in copies))
+    content = copies[0].read_bytes()
+    copies[0].write_bytes(content[::-1])
+    copies[1].unlink()
+    fleet.update().check()
+    assert bmc.fetches == [200]
+    wait_for("good copies", lambda: all(c.exists() and c.read_bytes() == content for c in copies))
+
+
+def test_a_member_is_not_restarted_once_the_others_are_no_majority(fleet, cluster):
+    node, other = followers(cluster)
+    bmc = fleet.machine(["BIOS"], device={"node": node.id})
+    writing, job = bmc.gate("write"), fleet.begin()
+    writing.wait()
+    other.kill9()
+    wait_for("its silence", lambda: other.id not in online(cluster), pause=0.3)
+    writing.open()
+    assert "majority" in cluster.result(job).output["rows"][0]["why"]
+    assert bmc.host.resets == []

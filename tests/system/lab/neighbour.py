@@ -1,0 +1,64 @@
+"""Other people's servers: installing them once, and running them beside a cluster."""
+
+import contextlib
+import fcntl
+import os
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+from .cluster import PATIENCE, need, wait_for
+
+
+def printed_by(*argv, timeout=PATIENCE, **options):
+    """The output of a program that must end well."""
+    ended = subprocess.run(argv, capture_output=True, text=True, timeout=timeout, **options)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stdout
+
+
+def installed(name, install):
+    """A path in the virtual environment, which `install(path)` fills at its first use."""
+    path = Path(sys.prefix, "neighbours", name)
+    path.parent.mkdir(exist_ok=True)
+    with open(f"{path}.state", "a+") as state:
+        fcntl.flock(state, fcntl.LOCK_EX)
+        state.seek(0)
+        if not state.read():
+            install(path)
+            state.write("installed")
+    return path
+
+
+def certificate(folder, host):
+    """Writes `authority.pem`, and `cert.pem` with `key.pem` for an IP address."""
+    new = [need("openssl"), "req", "-x509", "-nodes", "-newkey", "ec"]
+    new += ["-pkeyopt", "ec_paramgen_curve:P-256"]
+    root = "-subj /CN=authority -keyout authority.key -out authority.pem"
+    leaf = "-subj /CN=server -keyout key.pem -out cert.pem -CA authority.pem -CAkey authority.key"
+    leaf += f" -addext subjectAltName=IP:{host} -addext basicConstraints=CA:FALSE"
+    for arguments in (root, leaf):
+        printed_by(*new, *arguments.split(), cwd=folder)
+
+
+@contextlib.contextmanager
+def serving(argv, log, place, **options):
+    """Runs a server, which accepts at `place`: a socket's path, or host and port."""
+    with log.open("ab") as file:
+        options = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file} | options
+        process = subprocess.Popen(argv, cwd=log.parent, process_group=0, **options)
+
+    def accepts():
+        assert process.poll() is None, log.read_text()
+        with socket.socket(socket.AF_UNIX if isinstance(place, str) else socket.AF_INET) as line:
+            return line.connect_ex(place) == 0
+
+    with process:
+        try:
+            wait_for(f"{log.stem} accepts", accepts)
+            yield process
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)

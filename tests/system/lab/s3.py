@@ -1,0 +1,53 @@
+"""An S3 server that checks signatures, and a web server: both are rclone."""
+
+import contextlib
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+from .cluster import need, own_address
+from .neighbour import certificate, installed, printed_by, serving
+
+ACCESS_KEY = "DEPOTREADER"
+SECRET_KEY = "a/secret+of-the-depot"
+PORT = 9000
+RCLONE = "1.73.3"
+
+
+@dataclass
+class Bucket:
+    url: str
+    # What lies in this folder is in the bucket.
+    folder: Path
+    authority: Path
+
+    def volume(self, name):
+        """The parameters of `remote_volume_add`."""
+        place = {"vol_type": "s3", "url": self.url, "authority": self.authority.read_text()}
+        return {"remote_volume_name": name, "username": ACCESS_KEY, "password": SECRET_KEY} | place
+
+
+def _rclone():
+    # Debian 12's rclone is older than `serve s3`.
+    if (own := shutil.which("rclone")) and " s3 " in printed_by(own, "serve", "--help"):
+        return own
+
+    def install(path):
+        package = ["-c", "conda-forge", "--no-deps", f"rclone={RCLONE}"]
+        printed_by(need("micromamba"), "create", "-qy", "-p", path, *package, timeout=240)
+
+    return installed(f"rclone-{RCLONE}", install) / "bin/rclone"
+
+
+@contextlib.contextmanager
+def open_bucket(folder, protocol="s3"):
+    """With the protocol `http`, everybody may read the files. Both protocols run over TLS."""
+    host, files = own_address(), folder / "buckets/firmware"
+    files.mkdir(parents=True)
+    certificate(folder, host)
+    argv = [_rclone(), "serve", protocol, files.parent, f"--addr={host}:{PORT}", "--config="]
+    argv += ["--cert=cert.pem", "--key=key.pem", "--dir-cache-time=0s", "--read-only"]
+    if protocol == "s3":
+        argv.append(f"--auth-key={ACCESS_KEY},{SECRET_KEY}")
+    with serving(argv, folder / "rclone.log", (host, PORT)):
+        yield Bucket(f"https://{host}:{PORT}/firmware", files, folder / "authority.pem")
