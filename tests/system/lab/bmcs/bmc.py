@@ -96,7 +96,7 @@ class Bmc:
             await self._gates[point].arrive()
 
     def wait_looks(self, looks):
-        """Waits until the firmware was listed so many more times."""
+        """Waits until the BMC was looked at so many more times."""
         goal = self.count["looks"] + looks
         wait_for(f"{looks} looks at {self.name}", lambda: self.count["looks"] >= goal)
 
@@ -226,8 +226,9 @@ class Bmc:
         return kind in self.refuses and refusal(self.refuses[kind], f"No {kind} in lockdown mode.")
 
     async def _get(self, path):
+        # Every conversation begins with the system.
+        self.count["looks"] += any(host.resource is self.tree.get(path) for host in self.hosts)
         if path == self._inventory:
-            self.count["looks"] += 1
             await self.passes("look")
             if any(update.stage == "done" for update in self.updates):
                 await self.passes("version")
