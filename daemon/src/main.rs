@@ -3,11 +3,12 @@
 //! The exec-shim and the probe for devices are the same program. Both are recognised before
 //! anything else: they read no settings, and the shim must start no thread.
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tiebeam_proto::report;
+use tiebeamd::home::restart;
 use tiebeamd::home::secret::Secret;
 use tiebeamd::program::error::NodeError;
 use tiebeamd::program::init::Init;
@@ -65,6 +66,9 @@ enum Command {
         /// Run this with TIEBEAM_* set, stop the cluster, and exit with its status
         #[arg(long, value_name = "CMD")]
         exec: Option<String>,
+        /// Read the console's files from this folder, so that a change needs only a reload
+        #[arg(long, value_name = "DIR")]
+        console: Option<PathBuf>,
     },
     /// Verify log, snapshots, history and chain of a stopped node
     Check(offline::CheckArguments),
@@ -74,6 +78,14 @@ enum Command {
     Restore(offline::RestoreArguments),
     /// Get a cluster going again that cannot help itself; the node must be stopped
     Recover(offline::RecoverArguments),
+    /// Print a completion script for a shell
+    Completion {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Write a manual page for each command into a folder
+    #[command(hide = true)]
+    ManPages { folder: PathBuf },
 }
 
 /// The arguments of `join`.
@@ -120,8 +132,8 @@ fn main() -> ExitCode {
         }
         Command::Join(given) => enter(given),
         Command::Run { data, settings } => ended(run::run(&data, &settings)),
-        Command::Dev { nodes, data, listen, exec } => {
-            match dev::dev(&dev::Dev { nodes, data, listen, exec }) {
+        Command::Dev { nodes, data, listen, exec, console } => {
+            match dev::dev(&dev::Dev { nodes, data, listen, exec, console }) {
                 Ok(code) => code,
                 Err(error) => failed(&error),
             }
@@ -130,6 +142,17 @@ fn main() -> ExitCode {
         Command::Backup(given) => offline::backup(given),
         Command::Restore(given) => offline::restore(given),
         Command::Recover(given) => offline::recover(given),
+        Command::Completion { shell } => {
+            clap_complete::generate(
+                shell,
+                &mut Arguments::command(),
+                "tiebeamd",
+                &mut std::io::stdout(),
+            );
+            ExitCode::SUCCESS
+        }
+        Command::ManPages { folder } => clap_mangen::generate_to(Arguments::command(), folder)
+            .map_or_else(|error| failed(&error), |()| ExitCode::SUCCESS),
     }
 }
 
@@ -168,7 +191,7 @@ fn make(asked: &Init) -> ExitCode {
                 }
                 None => println!("user: admin"),
             }
-            println!("next: tiebeamd run --data {}", asked.data.display());
+            tell_next(&asked.data);
             ExitCode::SUCCESS
         }
         Ok(Err(error)) => failed(&error),
@@ -190,7 +213,7 @@ fn enter(given: JoinArguments) -> ExitCode {
     match runtime.map(|runtime| runtime.block_on(enter::join(&asked))) {
         Ok(Ok(joined)) => {
             println!("node {} is a member of cluster {}", joined.node_id, joined.cluster);
-            println!("next: tiebeamd run --data {}", asked.data.display());
+            tell_next(&asked.data);
             ExitCode::SUCCESS
         }
         Ok(Err(error)) => failed(&error),
@@ -222,6 +245,7 @@ fn token(given: Option<String>, file: Option<PathBuf>) -> std::io::Result<Secret
 
 fn ended(result: Result<(), NodeError>) -> ExitCode {
     match result {
+        Ok(()) if restart::is_wanted() => ExitCode::from(restart::STATUS),
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => failed(&error),
     }
@@ -230,6 +254,16 @@ fn ended(result: Result<(), NodeError>) -> ExitCode {
 fn failed(error: &dyn std::error::Error) -> ExitCode {
     eprintln!("tiebeamd: {}", report::chain(error));
     ExitCode::FAILURE
+}
+
+/// Nothing is started here: scripts make nodes where there is no systemd.
+fn tell_next(data: &std::path::Path) {
+    println!("next: tiebeamd run --data {}", data.display());
+    if data == std::path::Path::new("/var/lib/tiebeam") {
+        let unit =
+            if rustix::process::geteuid().is_root() { "tiebeamd" } else { "tiebeamd-unprivileged" };
+        eprintln!("or, as a service: systemctl enable --now {unit}");
+    }
 }
 
 #[cfg(test)]

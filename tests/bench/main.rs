@@ -7,6 +7,7 @@
 //! a second at its end says so.
 
 mod client;
+mod cost;
 mod disk;
 mod load;
 mod node;
@@ -43,12 +44,18 @@ struct Arguments {
     /// The daemon; without it the one beside this program
     #[arg(long)]
     tiebeamd: Option<PathBuf>,
+    /// Another daemon: compare the CPU time per job in `--rounds` pairs, with the first `--clients`
+    #[arg(long)]
+    against: Option<PathBuf>,
 }
 
 #[tokio::main]
 async fn main() {
     let arguments = Arguments::parse();
     rustls::crypto::ring::default_provider().install_default().expect("no other provider");
+    if arguments.against.is_some() {
+        return compare(&arguments).await;
+    }
     let (listen, data) = (&arguments.listen, arguments.data.clone());
     let subject = node::Subject::start(listen, data, arguments.tiebeamd.clone());
     let connector = client::Connector::new(subject.address, &subject.data, &subject.password);
@@ -93,4 +100,26 @@ fn print_row(load: Load, clients: usize, rounds: &mut [(Outcome, disk::Raw, u64)
         outcome.syncs_per_job,
         outcome.errors,
     );
+}
+
+/// Every turn has a new node, and the builds go first in turns.
+async fn compare(arguments: &Arguments) {
+    let (programs, mut pairs) = ([&arguments.against, &arguments.tiebeamd], Vec::new());
+    for round in 0..arguments.rounds {
+        let mut pair = [0.0; 2];
+        for which in [round % 2, 1 - round % 2] {
+            let subject = node::Subject::start(&arguments.listen, None, programs[which].clone());
+            let connector =
+                client::Connector::new(subject.address, &subject.data, &subject.password);
+            node::fill(&connector, arguments.lines).await;
+            let each = Duration::from_secs(arguments.seconds);
+            pair[which] =
+                cost::turn(&subject, &connector, &arguments.loads, arguments.clients[0], each)
+                    .await;
+        }
+        pairs.push(pair);
+    }
+    cost::print("us per job, the other", pairs.iter().map(|pair| pair[0]));
+    cost::print("us per job, this", pairs.iter().map(|pair| pair[1]));
+    cost::print("ratio within a pair", pairs.iter().map(|pair| pair[1] / pair[0]));
 }

@@ -20,6 +20,16 @@ pub struct Subject {
 }
 
 impl Subject {
+    /// The node's CPU time so far, of user and system.
+    pub fn cpu(&self) -> Duration {
+        let text = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))
+            .expect("the node runs");
+        let fields = text.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(2);
+        Duration::from_millis(
+            10 * fields.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>(),
+        )
+    }
+
     /// Makes and starts a node.
     pub fn start(listen: &str, data: Option<PathBuf>, program: Option<PathBuf>) -> Subject {
         let beside = || std::env::current_exe().expect("a path").with_file_name("tiebeamd");

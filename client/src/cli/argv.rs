@@ -8,7 +8,9 @@
 //! opened: `argv: [/bin/sh, -c, date]`.
 
 use super::failure::Failure;
+use super::listing::Format;
 use super::words::{is_key_word, is_within_value};
+use clap::ValueEnum;
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -85,7 +87,9 @@ fn split(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<Strin
         }
         let is_json = word == "-j" || word == "--json";
         let is_value = is_within_value(&inline)
-            || inline.last().is_some_and(|last| is_key_word(last)) && !is_json;
+            || inline.last().is_some_and(|last| is_key_word(last)) && !is_json
+// Before there was such an option, `-o` behind parameters went on with the last value.
+|| word.starts_with("-o") && inline.iter().any(|word| word.contains(':')) && !rest.as_slice().first().is_some_and(|next| word == "-o" && Format::from_str(next, false).is_ok());
         if is_value || !word.starts_with('-') {
             inline.push(word);
             continue;

@@ -16,9 +16,9 @@ use tiebeam_proto::ErrorCode;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "file", verbatim_doc_comment)]
 pub struct File {
-    /// The job's id
+    /// The job; without one, your newest that is no read
     #[arg(value_name = "ID")]
-    job: String,
+    job: Option<String>,
     /// Print all that this command of the job printed, by its name in the record: run-n11
     #[arg(long, value_name = "NAME")]
     command: Option<String>,
@@ -26,13 +26,14 @@ pub struct File {
 
 impl Run for File {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let job = session.job_or_newest(self.job)?;
         match &self.command {
             None => {
-                let file = session.client()?.file(&self.job)?;
+                let file = session.client()?.file(&job)?;
                 session.print(&render(&file, &session.screen))?;
                 Ok(Exit::Ok)
             }
-            Some(name) => print_output(&self.job, name, session),
+            Some(name) => print_output(&job, name, session),
         }
     }
 }

@@ -4,6 +4,7 @@ use super::exit::Exit;
 use super::facts;
 use super::failure::Failure;
 use super::outcome;
+use super::parts::Parts;
 use super::progress::{self, Bar, LOOK};
 use super::screen::{Screen, Tone, tone_of};
 use super::session::Session;
@@ -25,6 +26,12 @@ pub struct Follow {
     /// The job's id
     #[arg(value_name = "ID")]
     job: Option<String>,
+    /// List the job's parts in a pipe, too
+    #[arg(long)]
+    parts: bool,
+    /// Follow your newest job that is no read
+    #[arg(long, conflicts_with_all = ["job", "all", "kinds", "since"])]
+    last: bool,
     /// Events of all jobs that you may see, not only of your own
     #[arg(long, conflicts_with = "job")]
     all: bool,
@@ -39,14 +46,16 @@ pub struct Follow {
 
 impl Run for Follow {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        match &self.job {
-            Some(job) => follow_job(job, session),
-            None => self.follow_events(session),
+        if self.job.is_none() && !self.last {
+            return self.follow_events(session);
         }
+        let parts =
+            (self.parts || session.screen.terminal && !session.screen.json).then(Parts::default);
+        follow_job(&session.job_or_newest(self.job)?, parts, session)
     }
 }
 
-fn follow_job(job: &str, session: &mut Session) -> Result<Exit, Failure> {
+fn follow_job(job: &str, mut parts: Option<Parts>, session: &mut Session) -> Result<Exit, Failure> {
     let client = session.client()?;
     let bar = progress::wanted().then(Bar::new);
     let mut seen = Value::Null;
@@ -57,7 +66,11 @@ fn follow_job(job: &str, session: &mut Session) -> Result<Exit, Failure> {
         let info = client.info(job)?;
         let mut new = facts::new_facts(&seen, &info);
         new.extend(facts::new_output(&seen, &info));
-        let lines: String = new.iter().map(|fact| fact.render(job, &session.screen)).collect();
+        let mut lines: String = new.iter().map(|fact| fact.render(job, &session.screen)).collect();
+        if let Some(parts) = &mut parts {
+            let news = parts.news(&info, &client, &session.screen)?;
+            lines.insert_str(if done { 0 } else { lines.len() }, &news);
+        }
         match &bar {
             Some(bar) if !lines.is_empty() => bar.above(|| session.print(&lines))?,
             Some(_) => {}

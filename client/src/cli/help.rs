@@ -17,6 +17,9 @@ pub struct Help {
     /// A job or a command; without it, what this program can do
     #[arg(value_name = "JOB")]
     job: Option<String>,
+    /// A command below that command: `help config set`
+    #[arg(value_name = "COMMAND")]
+    below: Option<String>,
 }
 
 impl Run for Help {
@@ -28,6 +31,12 @@ impl Run for Help {
                 root.build();
                 match root.find_subcommand_mut(name) {
                     Some(command) => {
+                        let command = match &self.below {
+                            None => command,
+                            Some(below) => command.find_subcommand_mut(below).ok_or_else(|| {
+                                Failure::usage(format!("{name} has no command {below:?}"))
+                            })?,
+                        };
                         session.print(&command.render_long_help().to_string())?;
                     }
                     None => return print_help(name, session),

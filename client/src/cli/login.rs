@@ -71,7 +71,7 @@ impl Run for Login {
         target.lent = false;
         let client = target.clone().client(&options)?;
         let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
-        let file = keep(&target, members(&client), &user, &login.token)?;
+        let file = keep(&options, &target, members(&client), &user, &login.token)?;
         let reply = json!({"user": user, "expires": login.expires, "file": file});
         session.print(&render(&reply, &session.screen))?;
         Ok(Exit::Ok)
@@ -124,12 +124,13 @@ fn members(client: &blocking::Client) -> Vec<String> {
 
 /// Writes the client file and the token beside it.
 fn keep(
+    options: &Options,
     target: &Target,
     members: Vec<String>,
     user: &str,
     token: &Secret,
 ) -> Result<PathBuf, Failure> {
-    let file = target::client_file().ok_or_else(|| {
+    let file = target::login_file(options)?.ok_or_else(|| {
         Failure::usage_hint(
             "there is no home folder to keep the login in",
             "set HOME, or XDG_CONFIG_HOME to a full path",

@@ -39,6 +39,12 @@ pub struct Options {
     /// Print JSON
     #[arg(short, long, global = true)]
     pub json: bool,
+    /// How a job's list is printed. Else a table on a terminal, and YAML in a pipe
+    #[arg(short, long, value_name = "FORM", global = true, conflicts_with = "json")]
+    pub output: Option<super::listing::Format>,
+    /// Use, or make, the login that is kept under this name. Else TIEBEAM_CLUSTER
+    #[arg(long, value_name = "NAME", global = true)]
+    pub cluster: Option<String>,
 }
 
 impl Options {

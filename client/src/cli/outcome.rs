@@ -54,7 +54,11 @@ pub fn notes(result: &ResultObject, screen: &Screen) -> String {
 /// # Errors
 /// Standard output cannot be written.
 pub fn print(result: &ResultObject, session: &mut Session) -> Result<Exit, Failure> {
-    let shown = output(result, &session.screen);
+    let listed = result
+        .result_output
+        .as_ref()
+        .and_then(|all| super::listing::render(all, session.options.output, &session.screen));
+    let shown = listed.unwrap_or_else(|| output(result, &session.screen));
     session.print_end(&shown)?;
     let screen = Screen::of_stderr(false);
     tell(&notes(result, &screen));

@@ -7,7 +7,7 @@ use super::screen::Screen;
 use super::target;
 use crate::blocking;
 use crate::error::Error;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::io::Write;
 
 /// The state of one run of the program.
@@ -111,5 +111,33 @@ impl Session {
     pub fn note(&self, text: &str) {
         let screen = Screen::of_stderr(false);
         tell(&format!("{}\n", screen.text(text)));
+    }
+}
+
+impl Session {
+    /// The job that is named, or else the caller's newest one that is neither a read nor a part.
+    pub fn job_or_newest(&mut self, named: Option<String>) -> Result<String, Failure> {
+        if let Some(job) = named {
+            return Ok(job);
+        }
+        let client = self.client()?;
+        let filter = [
+            ("user".to_owned(), client.state()?["user"].take()),
+            ("limit".to_owned(), json!(1000)),
+        ];
+        for page in client.history_pages(filter.into_iter().collect()) {
+            let is_own = |record: &Value| {
+                record["stage"].is_string() && record["kind"] != "read" && record["whole"].is_null()
+            };
+            let ids = page?
+                .records
+                .into_iter()
+                .filter(is_own)
+                .filter_map(|record| Some(record["job"].as_str()?.to_owned()));
+            if let Some(id) = ids.max_by_key(|id| id.rsplit('.').next()?.parse::<u64>().ok()) {
+                return Ok(id);
+            }
+        }
+        Err(Failure::usage_hint("you have no job yet", "name one by its id"))
     }
 }

@@ -21,15 +21,31 @@ const OUTPUT_LINES: usize = 20;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "show", verbatim_doc_comment)]
 pub struct Show {
-    /// The job's id
+    /// The job; without one, your newest that is no read
     #[arg(value_name = "ID")]
-    job: String,
+    job: Option<String>,
+    /// List the job's parts in a pipe, too
+    #[arg(long)]
+    parts: bool,
 }
 
 impl Run for Show {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let info = session.client()?.info(&self.job)?;
+        let job = session.job_or_newest(self.job)?;
+        let info = session.client()?.info(&job)?;
         session.print(&render(&info, &session.screen))?;
+        if !session.screen.json && (self.parts || session.screen.terminal) {
+            let parts = super::parts::listed(&info, &session.client()?, &session.screen);
+            // In a pipe the lines are one more value of the YAML.
+            let title = if session.screen.terminal {
+                session.screen.bold("parts")
+            } else {
+                "part_lines: |".to_owned()
+            };
+            if !parts.is_empty() {
+                session.print(&format!("{title}\n{parts}"))?;
+            }
+        }
         Ok(Exit::Ok)
     }
 }

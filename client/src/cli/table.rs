@@ -5,8 +5,8 @@ use super::failure::Failure;
 use super::options::Options;
 use super::session::Session;
 use super::{
-    cancel, completion, config, devices, exec, file, follow, help, history, jobs, login, result,
-    show, start, status, verify, wait, what_happened,
+    cancel, completion, config, console, devices, exec, file, follow, help, history, jobs, login,
+    manual, result, show, start, status, verify, wait, what_happened, whoami,
 };
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches};
 
@@ -35,7 +35,7 @@ fn run_matched<C: Run>(matches: &ArgMatches, session: &mut Session) -> Result<Ex
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [Command; 20] = [
+pub static COMMANDS: [Command; 23] = [
     row::<exec::Exec>(),
     row::<start::Start>(),
     row::<wait::Wait>(),
@@ -51,11 +51,14 @@ pub static COMMANDS: [Command; 20] = [
     row::<config::Config>(),
     row::<status::Status>(),
     row::<devices::Devices>(),
+    row::<console::Console>(),
     row::<login::Login>(),
     row::<login::Logout>(),
+    row::<whoami::Whoami>(),
     row::<verify::Verify>(),
     row::<completion::Completion>(),
     row::<completion::Complete>(),
+    row::<manual::ManPages>(),
 ];
 
 const ABOUT: &str = "Runs jobs on a Tiebeam cluster and shows what happened";

@@ -96,12 +96,28 @@ impl Surroundings {
     /// # Errors
     /// The client file or a variable cannot be read.
     pub fn real(options: &Options) -> Result<Surroundings, Failure> {
-        let variables = own_variables()?;
+        let mut variables = own_variables()?;
         // A path that somebody named is meant, also while the node behind it still starts.
         let named = variables.get("SOCKET").map(PathBuf::from);
         let socket = named.or_else(|| Some(PathBuf::from(SOCKET)).filter(|path| path.exists()));
-        let mut file = client_file().map_or(Ok(ClientFile::default()), |path| read_file(&path))?;
+        let mut file =
+            login_file(options)?.map_or(Ok(ClientFile::default()), |path| read_file(&path))?;
         // `tiebeam logout` removes it. A call without a login is told to log in.
+        // A mistyped name must not fall back to the cluster of the local socket.
+        if let Some(name) = cluster(options)
+            && file.url.is_empty()
+            && named_urls(options, &variables).is_empty()
+        {
+            let hint = format!("tiebeam login NAME --cluster {name} --url URL --ca FILE");
+            return Err(Failure::usage_hint(
+                format!("no login is kept for the cluster {name}"),
+                hint,
+            ));
+        }
+        // A flag outweighs variables, which may be those of another cluster.
+        if options.cluster.is_some() && !file.url.is_empty() {
+            variables.clear();
+        }
         file.token_file = file.token_file.filter(|path| path.exists());
         let named = options.ca.clone().or_else(|| variables.get("CA").map(PathBuf::from));
         let both = named.as_ref().zip(file.ca.as_ref());
@@ -321,6 +337,22 @@ impl Target {
         blocking::Client::new(self.builder(options).build()?)
             .map_err(|source| Failure::Terminal { what: "start a runtime", source })
     }
+}
+
+fn cluster(options: &Options) -> Option<String> {
+    options
+        .cluster
+        .clone()
+        .or(std::env::var("TIEBEAM_CLUSTER").ok().filter(|name| !name.is_empty()))
+}
+
+/// The client file of the cluster that is named, or else the usual one.
+pub fn login_file(options: &Options) -> Result<Option<PathBuf>, Failure> {
+    let Some(name) = cluster(options) else { return Ok(client_file()) };
+    if !name.starts_with(char::is_alphanumeric) || name.contains('/') {
+        return Err(Failure::usage("the name of a cluster begins with a letter, and has no `/`"));
+    }
+    Ok(client_file().map(|usual| usual.with_file_name("clusters").join(name).join("client.yaml")))
 }
 
 #[cfg(test)]

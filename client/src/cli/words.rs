@@ -74,6 +74,8 @@ pub fn parse_words(words: &[String]) -> Result<Parameters, Failure> {
         None => Ok(Parameters::new()),
         Some(first) if first.trim_start().starts_with('{') => parse_yaml(&words.join(" ")),
         Some(first) if first.trim_end().contains('\n') => parse_yaml(&words.join("\n")),
+        // Only the first word decides: `nodes: rack=r1` has one value, not two parameters.
+        Some(first) if assignment(first).is_some() => parse_assignments(words),
         Some(_) => parse_pairs(words),
     }
 }
@@ -245,6 +247,25 @@ fn insert(into: &mut Parameters, name: String, given: Given) -> Result<(), Failu
     }
     into.insert(name, given);
     Ok(())
+}
+
+fn assignment(word: &str) -> Option<(&str, &str)> {
+    word.split_once('=').filter(|(name, _)| is_name(name))
+}
+
+/// Reads `name=value name=value`, with `name: value` among them.
+fn parse_assignments(words: &[String]) -> Result<Parameters, Failure> {
+    let mut pairs: Vec<String> = Vec::new();
+    for word in words {
+        let is_value =
+            is_within_value(&pairs) || pairs.last().is_some_and(|last| is_key_word(last));
+        pairs.push(
+            assignment(word)
+                .filter(|_| !is_value)
+                .map_or(word.clone(), |(name, value)| format!("{name}: {value}")),
+        );
+    }
+    parse_pairs(&pairs)
 }
 
 #[cfg(test)]

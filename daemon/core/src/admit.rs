@@ -34,14 +34,16 @@ pub struct Kwargs {
     pub not_before: Option<Time>,
     /// Seconds after that time in which the job may begin.
     pub start_within_s: Option<u64>,
+    /// The revision of the preview that the job is bound to.
+    pub base_revision: Option<u64>,
 }
 
 /// Keys that a later version brings.
 const LATER: [&str; 2] = ["confirm_within_s", "plan"];
 
 /// Keys of this version, for the hint.
-const KEYS: &str =
-    "params, dry_run, volatile, request_id, wait_s, reason, deadline_s, not_before, start_within_s";
+const KEYS: &str = "params, dry_run, volatile, request_id, wait_s, reason, deadline_s, \
+                    not_before, start_within_s, base_revision";
 
 fn invalid(field: &str, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
@@ -80,6 +82,10 @@ impl Kwargs {
             "deadline_s" => self.deadline_s = seconds(key, value)?.map(|s| s.ceil() as u64),
             "not_before" => self.not_before = time(key, value)?,
             "start_within_s" => self.start_within_s = seconds(key, value)?.map(|s| s.ceil() as u64),
+            "base_revision" if value.is_null() || value.is_u64() => {
+                self.base_revision = value.as_u64()
+            }
+            "base_revision" => return Err(invalid(key, "`base_revision` must be a revision")),
             "wait_s" => self.wait_ms = seconds(key, value)?.map(|s| (s * 1000.0) as u64),
             _ => {
                 let text = format!("there is no key {:?} beside `params`", shown(key));
@@ -191,6 +197,11 @@ pub fn check_kwargs(declaration: &Declaration, kwargs: &Kwargs) -> Result<(), Rp
     }
     if kwargs.start_within_s.is_some_and(|seconds| seconds == 0 || kwargs.not_before.is_none()) {
         return Err(invalid("start_within_s", "give at least 1 second, and `not_before`"));
+    }
+    if kwargs.base_revision.is_some()
+        && (declaration.kind != Kind::Modify || kwargs.not_before.is_some())
+    {
+        return Err(invalid("base_revision", "only a change that is made now has a base"));
     }
     if kwargs.deadline_s == Some(0) {
         return Err(invalid("deadline_s", "`deadline_s` must be at least 1"));

@@ -65,7 +65,8 @@ impl Type {
 
     fn schema(self) -> Value {
         match self {
-            Type::Line | Type::Text | Type::Path => json!({"type": "string"}),
+            Type::Line | Type::Path => json!({"type": "string"}),
+            Type::Text => json!({"type": "string", "contentMediaType": "text/plain"}),
             Type::Name => json!({"type": "string", "pattern": "^[a-z_][a-z0-9_-]{0,31}$"}),
             Type::JobId => json!({"type": "string", "pattern": "^[1-9][0-9]*\\.[1-9][0-9]*$"}),
             Type::Int => json!({"type": ["integer", "string"], "pattern": "^-?[0-9]+$"}),
@@ -367,6 +368,11 @@ impl Declaration {
             "required": required,
             "additionalProperties": false,
         });
+        // For forms: JSON has no order of keys.
+        schema["x-order"] = self.params.iter().map(|param| param.name).collect();
+        if self.previews {
+            schema["x-previews"] = json!(true);
+        }
         if !any_of.is_empty() {
             schema["allOf"] = json!(any_of);
         }

@@ -31,7 +31,7 @@ pub struct Setting {
 }
 
 /// Every setting.
-pub const SETTINGS: [Setting; 7] = [
+pub const SETTINGS: [Setting; 8] = [
     Setting {
         section: "history",
         key: "bytes_max",
@@ -66,6 +66,13 @@ pub const SETTINGS: [Setting; 7] = [
         kind: SettingType::Int(1, 86_400),
         default: "60",
         about: "Deadline, in seconds, of configuration and read jobs that name none",
+    },
+    Setting {
+        section: "login",
+        key: "password_chars_min",
+        kind: SettingType::Int(1, 128),
+        default: "1",
+        about: "Characters that a new password must have; one with fewer than 12 gets a warning",
     },
     Setting {
         section: "login",

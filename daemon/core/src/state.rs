@@ -379,6 +379,11 @@ impl State {
         user == owner || self.sees_every_job(user)
     }
 
+    /// Whether a user may cancel the jobs of others.
+    pub fn may_cancel_any(&self, user: &str) -> bool {
+        user == "root" || self.is_in_any(user, &["exaadm"])
+    }
+
     /// The live job with this id. The node part of the id must be the one the job was given.
     pub fn live_job(&self, id: &str) -> Option<&Arc<Job>> {
         let (_, sequence) = crate::job::parse_job_id(id)?;

@@ -8,6 +8,7 @@
 use super::answer::{self, Answer, TIEBEAM_APPLIED};
 use super::body::{self, BodyError, Charged};
 use super::connection::{Connection, Role};
+use super::console;
 use super::dispatch::Context;
 use super::facade;
 use super::facts::facts;
@@ -33,6 +34,10 @@ enum Endpoint {
     Rest,
     /// With the methods of the route.
     Facade(&'static str),
+    /// A page, file or session of the console, with its methods.
+    Console(&'static str),
+    /// A call of the console.
+    ConsoleRpc,
     Join,
     WebSocket,
     Master,
@@ -55,16 +60,17 @@ impl Endpoint {
             "/health/ready" => Endpoint::Ready,
             "/metrics" => Endpoint::Metrics,
             _ if facade::covers(path) => Endpoint::Facade(facade::methods(path)),
-            _ => return None,
+            console::RPC => Endpoint::ConsoleRpc,
+            _ => Endpoint::Console(console::methods(path)?),
         })
     }
 
     /// As the `Allow` header names them.
     const fn methods(self) -> &'static str {
         match self {
-            Endpoint::Rpc | Endpoint::Rest | Endpoint::Join => "POST",
+            Endpoint::Rpc | Endpoint::Rest | Endpoint::Join | Endpoint::ConsoleRpc => "POST",
             Endpoint::WebSocket => "GET",
-            Endpoint::Facade(methods) => methods,
+            Endpoint::Facade(methods) | Endpoint::Console(methods) => methods,
             _ => "GET, HEAD",
         }
     }
@@ -103,7 +109,11 @@ pub(super) async fn refused(parts: &Parts, mut body: Incoming, answer: Answer) -
 }
 
 async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) -> Answer {
+    let has_console = || connection.shared.service.console_cookie().is_some();
     let found = Endpoint::of(parts.uri.path())
+        .filter(|found| {
+            !matches!(found, Endpoint::Console(_) | Endpoint::ConsoleRpc) || has_console()
+        })
         .filter(|found| connection.role != Role::Metrics || *found == Endpoint::Metrics);
     let Some(found) = found else {
         let line = "not found; calls are POSTed to /rpc2 or /rest";
@@ -119,18 +129,25 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
     {
         return origin::preflight(found.methods());
     }
+    if console::is_at_door(&parts) && has_console() {
+        return answer::redirect(console::ROOT);
+    }
     if !found.allows(&parts.method) {
         return refused(&parts, body, answer::wrong_method(found.methods())).await;
     }
     let service = connection.shared.service.as_ref();
     match found {
-        Endpoint::Rpc | Endpoint::Rest => call(connection, parts, body, found).await,
+        Endpoint::Rpc | Endpoint::Rest | Endpoint::ConsoleRpc => {
+            call(connection, parts, body, found).await
+        }
+        // Boxes keep the future of every call small, which is moved several times.
+        Endpoint::Console(_) => Box::pin(console::answer(connection, parts, body)).await,
         // No route reads a body.
         Endpoint::Facade(_) => {
-            refused(&parts, body, facade::answer(connection, &parts).await).await
+            refused(&parts, body, Box::pin(facade::answer(connection, &parts)).await).await
         }
-        Endpoint::Join => joining::join(connection, parts, body).await,
-        Endpoint::WebSocket => ws::open(connection, parts).await,
+        Endpoint::Join => Box::pin(joining::join(connection, parts, body)).await,
+        Endpoint::WebSocket => Box::pin(ws::open(connection, parts)).await,
         Endpoint::Master => probes::master(service, parts.uri.query()),
         Endpoint::IsMaster => probes::is_master(service).await,
         Endpoint::Live => probes::health(service.live()),
@@ -188,7 +205,12 @@ pub(super) fn elsewhere(
     match service.place() {
         Place::Here => None,
         Place::NoMaster if !service.finds_master() => Some(answer::no_master()),
-        _ if connection.peer.is_unix() || service.forwards() => None,
+        _ if connection.peer.is_unix()
+            || service.forwards()
+            || parts.uri.path() == console::RPC =>
+        {
+            None
+        }
         Place::NoMaster => Some(answer::no_master()),
         Place::Master { address } => {
             let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
@@ -206,7 +228,10 @@ async fn call(
     if let Some(encoding) = body::encoding(&parts.headers) {
         return refused(&parts, body, answer::encoded(encoding)).await;
     }
-    let claim = claim(&parts.headers, &connection.peer);
+    let claim = match endpoint {
+        Endpoint::ConsoleRpc => console::claim(&parts.headers, connection.shared.service.as_ref()),
+        _ => claim(&parts.headers, &connection.peer),
+    };
     let max = match claim {
         Claim::Malformed => {
             return refused(&parts, body, challenge(&parts)).await;

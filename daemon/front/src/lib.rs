@@ -16,6 +16,7 @@ pub mod admission;
 pub mod answer;
 pub mod body;
 pub mod connection;
+pub mod console;
 pub mod dispatch;
 pub mod drain;
 mod facade;

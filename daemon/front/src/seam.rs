@@ -96,6 +96,13 @@ pub enum Credentials {
     },
     /// `Authorization: Bearer`.
     Bearer(Zeroizing<String>),
+    /// A session of the console.
+    Session {
+        /// From the cookie.
+        token: Zeroizing<String>,
+        /// The page's key.
+        key: Zeroizing<String>,
+    },
     /// A client certificate whose chain was verified, on a request without `Authorization`.
     Certificate(Arc<ClientCertificate>),
     /// The process at the other end of the unix socket.
@@ -304,4 +311,30 @@ pub trait Service: Send + Sync + 'static {
     fn origin_allowed(&self, origin: &str) -> bool;
     /// Whether a request may name this host, lower-case and without port.
     fn host_allowed(&self, host: &str) -> bool;
+
+    /// The name of the console's cookie; `None` if this node has no console.
+    fn console_cookie(&self) -> Option<String> {
+        None
+    }
+    /// A token that counts only with the page's key, and what the page has to know.
+    fn open_session(
+        &self,
+        _: Proof,
+        _key: Zeroizing<String>,
+        _: Source,
+    ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
+        Box::pin(async { Err(LoginError::Wrong) })
+    }
+    /// The output that a code of `console_code` stands for.
+    fn download(&self, _code: String) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(async { Err("this node has no console".to_owned()) })
+    }
+}
+
+/// What a session of the console is opened with.
+pub enum Proof {
+    /// A password, or the session that is to be renewed.
+    Login(Credentials),
+    /// A code of `console_code`.
+    Code(String),
 }

@@ -179,6 +179,19 @@ impl Part {
     }
 }
 
+/// One run of the daemon on a member.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Life {
+    /// Tells this run from every other one.
+    pub run: String,
+    /// The daemon's version.
+    pub version: String,
+    /// Whether something starts the daemon again.
+    pub is_supervised: bool,
+    /// Whether the member has caught up, and is not about to stop.
+    pub is_ready: bool,
+}
+
 /// What was gathered.
 #[derive(Clone, Debug)]
 pub struct DebugFound {
@@ -268,6 +281,14 @@ pub trait World: Send + Sync {
     /// Has a member do something with its image files. The log gets nothing of that.
     fn errand(&self, _node: u32, _errand: Errand) -> BoxFuture<'static, Result<Value, String>> {
         Box::pin(async { Err("there are no images here".to_owned()) })
+    }
+    /// The daemon's run on a member, which restarts if that run is `_ending`.
+    fn life(&self, _node: u32, _ending: String) -> BoxFuture<'static, Option<Life>> {
+        Box::pin(async { None })
+    }
+    /// Sends a test message through a feed.
+    fn test_feed(&self, _name: String) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async { Err("nothing is sent from here".to_owned()) })
     }
     /// The record of a job, live or archived.
     fn record_of(&self, _job: &str) -> Option<Arc<JobRecord>> {

@@ -185,7 +185,8 @@ impl Authenticator {
             Credentials::Basic { user, password } => {
                 self.basic(&user, Secret::new(password.as_str().to_owned()), source).await
             }
-            Credentials::Bearer(token) => self.bearer(&token, source).await,
+            Credentials::Bearer(token) => self.bearer(&token, None, source).await,
+            Credentials::Session { token, key } => self.bearer(&token, Some(&key), source).await,
             Credentials::Certificate(certificate) => self.certificate(&certificate, source),
             Credentials::Unix { uid, pid } => self.unix(uid, pid, source).await,
         }
@@ -247,7 +248,7 @@ impl Authenticator {
         Denied::Credentials
     }
 
-    async fn bearer(&self, token: &str, source: &str) -> Result<Login, Denied> {
+    async fn bearer(&self, token: &str, key: Option<&str>, source: &str) -> Result<Login, Denied> {
         let began = Instant::now();
         let mut account = None;
         let verified = token::verify(
@@ -261,7 +262,7 @@ impl Authenticator {
             |id| self.users.token_revoked(id),
         );
         match (verified, account) {
-            (Ok(claims), Some(account)) => {
+            (Ok(claims), Some(account)) if claims.counts_with(key, self.users.now_us()) => {
                 let mut login = known(account, Via::Bearer { token_id: claims.id });
                 login.caller.expires_us = Some(claims.expires_us);
                 Ok(login)

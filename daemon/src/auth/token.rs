@@ -8,8 +8,8 @@
 //! A token of an older cluster key is refused: a removed node has that key and could make tokens
 //! for anybody.
 
-use crate::home::keys::KeyError;
 use crate::home::keys::cluster::{ClusterKeys, parse_number, random};
+use crate::home::keys::{KeyError, one_time_hash};
 use crate::home::secret::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,41 @@ pub struct Claims {
     pub expires_us: u64,
     /// Its own id: what State keeps when it is ended early.
     pub id: String,
+    /// Only in a session of the console. Older versions refuse such a token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bound: Option<Bound>,
+}
+
+/// What ties a token to one browser.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bound {
+    key_hash: String,
+    /// Cluster time at which the session ends unless it is renewed.
+    idle_us: u64,
+}
+
+impl Bound {
+    /// For the page that has this key.
+    pub fn new(key: &str, idle_us: u64) -> Bound {
+        Bound { key_hash: one_time_hash(key), idle_us }
+    }
+}
+
+impl Claims {
+    /// The claims of a new token.
+    ///
+    /// # Errors
+    /// There is no randomness.
+    pub fn new(user: &str, credential_revision: u64, expires_us: u64) -> Result<Claims, KeyError> {
+        let id = format!("{expires_us:020}.{}", BASE64.encode(random::<16>()?));
+        Ok(Claims { user: user.to_owned(), credential_revision, expires_us, id, bound: None })
+    }
+
+    /// Whether the token counts with this key: a session only with its own, any other with none.
+    pub fn counts_with(&self, key: Option<&str>, now_us: u64) -> bool {
+        self.bound.as_ref().map(|bound| &bound.key_hash) == key.map(one_time_hash).as_ref()
+            && self.bound.as_ref().is_none_or(|bound| now_us < bound.idle_us)
+    }
 }
 
 /// Why a token is not good. For a client all of these are 401.
@@ -81,18 +116,15 @@ pub fn issue(
         return Err(TokenError::Ttl);
     }
     let expires_us = now_us.saturating_add(ttl_s * 1_000_000);
-    let random = BASE64.encode(random::<16>().map_err(TokenError::Issue)?);
-    let claims = Claims {
-        user: user.to_owned(),
-        credential_revision,
-        expires_us,
-        // In State's list of ended tokens the oldest come first.
-        id: format!("{expires_us:020}.{random}"),
-    };
+    let claims = Claims::new(user, credential_revision, expires_us).map_err(TokenError::Issue)?;
     Ok((write(keys, &claims).map_err(TokenError::Issue)?, claims))
 }
 
-fn write(keys: &ClusterKeys, claims: &Claims) -> Result<Secret<String>, KeyError> {
+/// The token with these claims.
+///
+/// # Errors
+/// The key cannot sign.
+pub fn write(keys: &ClusterKeys, claims: &Claims) -> Result<Secret<String>, KeyError> {
     let payload = serde_json::to_vec(claims).map_err(|_| KeyError::Crypto("write a token"))?;
     let signed = format!("{PREFIX}{}.{}", keys.newest(), BASE64.encode(payload));
     let mac = keys.token_mac(keys.newest(), &signed)?;

@@ -7,6 +7,7 @@
 //! something (`propose`).
 
 pub mod arrears;
+pub mod codes;
 pub mod flight;
 pub mod logins;
 pub mod past;
@@ -77,6 +78,8 @@ pub struct Engine {
     pub depot: Arc<tiebeamd_store::depot::Depot>,
     /// What this master owes and could not do.
     pub arrears: arrears::Arrears,
+    /// The console's codes.
+    pub codes: codes::Codes,
     /// What this node saw and the cluster may not know yet.
     pub notices: Arc<Notices>,
     /// Logins.

@@ -13,6 +13,7 @@ pub mod machine;
 pub mod node_chain;
 pub mod notices;
 pub mod reserve;
+pub mod restart;
 pub mod secret;
 pub mod settings;
 pub mod space;

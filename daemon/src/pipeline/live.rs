@@ -17,6 +17,8 @@ use tiebeam_core::job::parse_job_id;
 const COMMAND_BYTES_MAX: usize = 8 << 10;
 /// Bytes of all commands of one answer.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
+/// Bytes in one answer of `job_output` while the command runs.
+pub const PIECE_BYTES: usize = 1 << 20;
 /// Longest wait for a node.
 const NODE_WAIT: Duration = Duration::from_secs(1);
 
@@ -82,6 +84,23 @@ pub async fn here(engine: &Engine, wanted: &Wanted) -> Option<Live> {
     let bytes_max = wanted.bytes_max.min(COMMAND_BYTES_MAX);
     let tail = engine.host.newest(&wanted.job, &wanted.key, bytes_max).await.ok()?;
     Some(Live { output_bytes: tail.offset, output: text_of(&tail.bytes) })
+}
+
+/// What a running command has printed from an offset on; nothing if its node does not answer.
+pub async fn piece(engine: &Engine, node: u32, (job, key): (&str, &str), from: u64) -> Vec<u8> {
+    if node != engine.identity.node_id {
+        let member = engine.board.state().members.get(&node).map_or(0, |member| member.raft_id);
+        let request = ask::get(format!("/printed/{job}/{key}/{from}"));
+        return engine.cluster.ask(member, request, 3 * NODE_WAIT).await.unwrap_or_default().into();
+    }
+    let mut piece = Vec::new();
+    while piece.len() < PIECE_BYTES
+        && let Ok(tail) = engine.host.tail(job, key, from.saturating_add(piece.len() as u64)).await
+        && !tail.bytes.is_empty()
+    {
+        piece.extend(tail.bytes);
+    }
+    piece
 }
 
 /// The text of a part of an output: it may begin within a character, and end within one.

@@ -281,7 +281,7 @@ async fn run(engine: &Arc<Engine>, admitted: Admitted) -> Result<Started, RpcErr
     let state = engine.board.state();
     match engine.flight.reserve(&state, &admitted.call) {
         Some(_reserved) => one_entry(engine, &admitted, state).await,
-        None => queue(engine, &admitted.call, &state).await,
+        None => Box::pin(queue(engine, &admitted.call, &state)).await,
     }
 }
 
@@ -291,6 +291,12 @@ async fn queue(
     call: &submit::Admitted,
     state: &State,
 ) -> Result<Started, RpcError> {
+    super::preview::check(
+        engine,
+        call,
+        state,
+        call.declaration.way == Way::Once || state.has_conflict(&call.locks),
+    )?;
     let inputs = sealed_inputs(engine, &call.params)?;
     let submission = submission(engine, call, state, Some(inputs))?;
     propose_call(engine, call, Body::Submit(Box::new(submission)))
@@ -308,6 +314,7 @@ async fn one_entry(
     let Admitted { job, call } = admitted;
     let mut attempts = Attempts::default();
     loop {
+        super::preview::check(engine, call, &state, false)?;
         let scheduled = engine.proposer.wall();
         let plan = match attempts.conflict(state.revision) {
             Some(ended) => ended,
@@ -324,7 +331,7 @@ async fn one_entry(
         }
         state = engine.board.state();
         match attempts.stale(&state, &call.locks) {
-            Again::Queue => return queue(engine, call, &state).await,
+            Again::Queue => return Box::pin(queue(engine, call, &state)).await,
             Again::Plan => engine.metrics.replans.inc(),
         };
     }

@@ -27,8 +27,8 @@ use tiebeam_devices::order::{Survey, Surveyed};
 use tiebeam_executor::command::{recorded, unasked};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::world::{
-    CertificateOffer, CheckedCertificate, CommandWish, DebugFound, DebugWish, DerivedSecret, Part,
-    SealedSecret, World,
+    CertificateOffer, CheckedCertificate, CommandWish, DebugFound, DebugWish, DerivedSecret, Life,
+    Part, SealedSecret, World,
 };
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -323,6 +323,17 @@ impl World for JobWorld {
         let done =
             self.unless_stopped(async move { super::errand::run(&engine, node, errand).await });
         Box::pin(async move { done.await.ok_or("the job was stopped")? })
+    }
+
+    fn life(&self, node: u32, ending: String) -> BoxFuture<'static, Option<Life>> {
+        let engine = self.engine.clone();
+        Box::pin(async move { super::restart::ask(&engine, node, ending).await })
+    }
+
+    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
+        let (engine, job) =
+            (self.engine.clone(), self.acting().map(|live| live.id).unwrap_or_default());
+        Box::pin(async move { crate::upkeep::feeds::test(&engine, &name, &job).await })
     }
 
     fn record_of(&self, job: &str) -> Option<Arc<JobRecord>> {

@@ -156,6 +156,7 @@ impl Own {
         let engine = Arc::new(Engine {
             space: Arc::new(crate::home::space::Space::new(&data)),
             depot: Arc::new(tiebeamd_store::depot::Depot::new(&data)),
+            codes: Default::default(),
             arrears: Default::default(),
             probe: crate::engine::probe::Probe::new(host.own_program().to_owned(), &data),
             data,

@@ -42,6 +42,8 @@ pub struct Dev {
     pub listen: SocketAddr,
     /// What to run once the cluster is up.
     pub exec: Option<String>,
+    /// The folder with the console's files, in place of the embedded ones.
+    pub console: Option<PathBuf>,
 }
 
 /// Why there is no cluster, or why it ended.
@@ -292,7 +294,7 @@ impl Cluster {
             Err(_) => address_of(asked, id)?.to_string(),
         };
         let log = self.folder.path.join(format!("n{id}.log"));
-        self.nodes.push(Running::start(id, data, address, log)?);
+        self.nodes.push(Running::start(id, data, address, log, asked.console.as_deref())?);
         Ok(())
     }
 
@@ -352,10 +354,12 @@ impl Cluster {
         if asked.exec.is_some() {
             return;
         }
+        println!("console: {url}/console/   (the browser will not know the certificate)");
         println!("try:");
         print!("  export TIEBEAM_URL={url} TIEBEAM_MEMBERS={} TIEBEAM_CA={ca}", self.urls());
         print!(" TIEBEAM_USER=admin");
         println!(" TIEBEAM_PASSWORD_FILE={password}");
+        println!("  tiebeam console");
         println!("  tiebeam exec node_list");
         println!("  tiebeam config set app/hello world && tiebeam config log");
         println!("  tiebeam exec command_run argv: /usr/bin/uptime");

@@ -356,6 +356,7 @@ fn spawn_tasks(engine: &Arc<Engine>, raft: &Sender<ToRaft>) {
     tokio::spawn(events::watch(engine.clone()));
     tokio::spawn(measure_space(engine.clone()));
     tokio::spawn(retention::watch(engine.clone()));
+    tokio::spawn(crate::upkeep::feeds::send(engine.clone()));
     tokio::spawn(crate::upkeep::images::tend(engine.clone()));
     tokio::spawn(crate::pipeline::owed::settle(engine.clone()));
 }

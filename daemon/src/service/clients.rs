@@ -18,8 +18,9 @@ use tiebeam_core::member::RaftId;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::seam::{
     Call, Caller, Credentials, Events, FACADE, JoinCall, LoginError, Master, MethodClass, Place,
-    Service, Source, Standing,
+    Proof, Service, Source, Standing,
 };
+use zeroize::Zeroizing;
 
 /// How often one call follows a master that moves.
 const MOVES_MAX: u32 = 3;
@@ -33,7 +34,7 @@ impl Node {
     }
 }
 
-async fn log_in(
+pub(super) async fn log_in(
     engine: Arc<Engine>,
     credentials: Credentials,
     source: Source,
@@ -50,7 +51,7 @@ async fn log_in(
 
 /// Runs a call here if this node is the master, else there; again when the master moved before
 /// anything was proposed.
-async fn call_anywhere(
+pub(super) async fn call_anywhere(
     engine: &Arc<Engine>,
     call: Call,
     method: &str,
@@ -161,12 +162,13 @@ impl Service for Node {
         let passes = self.forwards()
             || call.source == Source::Unix
             || call.facts.protocol == FACADE
+            || call.facts.path == tiebeamd_front::console::RPC
             || self.answers_alone(&method, &params);
         Box::pin(async move {
             if class != MethodClass::Master || !passes {
                 return methods::run(engine, call, &method, params).await;
             }
-            call_anywhere(&engine, call, &method, params).await
+            Box::pin(call_anywhere(&engine, call, &method, params)).await
         })
     }
 
@@ -240,6 +242,29 @@ impl Service for Node {
 
     fn metrics_text(&self) -> String {
         crate::upkeep::health::metrics::text(self.engine())
+    }
+
+    /// All ports of a host share their cookies, so the name has the cluster's id.
+    fn console_cookie(&self) -> Option<String> {
+        self.0
+            .settings
+            .load()
+            .console
+            .enabled
+            .then(|| format!("__Host-tiebeam-{}", self.0.board.state().cluster.id))
+    }
+
+    fn open_session(
+        &self,
+        proof: Proof,
+        key: Zeroizing<String>,
+        source: Source,
+    ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
+        Box::pin(super::console::open_session(self.0.clone(), proof, key, source))
+    }
+
+    fn download(&self, code: String) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(super::console::download(self.0.clone(), code))
     }
 
     fn origin_allowed(&self, origin: &str) -> bool {

@@ -135,6 +135,14 @@ async fn answer(engine: Arc<Engine>, from: PeerId, request: Request<Incoming>) -
         (&Method::GET, ["debug", from, to]) => debug(&engine, from, to).await,
         (&Method::POST, ["output"]) => output(&engine, &body).await,
         (&Method::POST, ["survey"]) => survey(&engine, from, &body).await,
+        (&Method::GET, ["printed", job, key, at]) if engine.cluster.follows(from.raft_id) => {
+            let (own, at) = (engine.identity.node_id, at.parse().unwrap_or(0));
+            plain(StatusCode::OK, crate::pipeline::live::piece(&engine, own, (job, key), at).await)
+        }
+        (&Method::POST, ["life"]) if engine.cluster.follows(from.raft_id) => {
+            let life = crate::pipeline::restart::here(&engine, &String::from_utf8_lossy(&body));
+            plain(StatusCode::OK, serde_json::to_vec(&life).unwrap_or_default())
+        }
         (&Method::POST, ["errand"]) => errand(&engine, from, &body).await,
         (&Method::GET, ["image", digest, at]) => image(&engine, digest, at).await,
         (&Method::GET, ["time-left", job, key]) => time_left(&engine, job, key).await,

@@ -6,6 +6,7 @@
 
 pub mod alone;
 pub mod clients;
+mod console;
 pub mod forward;
 pub mod images;
 pub mod joining;

@@ -5,6 +5,7 @@
 
 pub mod certificates;
 pub mod events;
+pub mod feeds;
 pub mod health;
 pub mod images;
 pub mod members;

@@ -13,7 +13,7 @@ import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import Any, Callable, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 import httpx
 
@@ -21,40 +21,23 @@ from ._binding import operation, stream
 from ._calls import Calls
 from ._errors import TiebeamError
 from ._flow import Done, Emit, Flow, advance
+from ._jobs import Jobs as Jobs
 from ._names import LookUp, Names, Post, look_up
+from ._nearby import find
 from ._protocol import Broken, Pause, Protocol, Reply, Send, Steps
 from ._results import JobResult
 from ._target import Authority, Certificate, PathText, arguments_from_environment, target
 
 T = TypeVar("T")
-R = TypeVar("R")
 AnyClient = TypeVar("AnyClient", bound="_Operations")
 
 _UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 """Failures that come before the first byte of a request."""
+_LOCAL = {"url": "http://localhost/"}
+"""The socket has no TLS."""
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20)
 """Each call that waits for a job has a connection of its own: how many may wait is the cluster's
 to say."""
-
-
-class Jobs(Generic[R]):
-    """Jobs as methods: `client.jobs.node_list()` is `client.exec("node_list", {})`.
-
-    Keywords are the job's parameters; use `exec` for options such as `reason`.
-    """
-
-    def __init__(self, execute: Callable[[str, Mapping[str, Any]], R]) -> None:
-        self._execute = execute
-
-    def __getattr__(self, name: str) -> Callable[..., R]:
-        if name.startswith("_"):
-            raise AttributeError(name)
-
-        def job(**params: Any) -> R:
-            return self._execute(name, params)
-
-        job.__name__ = job.__qualname__ = name
-        return job
 
 
 class _Operations:
@@ -64,7 +47,7 @@ class _Operations:
 
     def __init__(
         self,
-        urls: str | Iterable[str],
+        urls: str | Iterable[str] | None = None,
         *,
         ca: Authority = None,
         user: str | None = None,
@@ -79,7 +62,8 @@ class _Operations:
 
         Args:
             urls: One or more members, as `https://host:port`. Any will do: the client finds the
-                master. More than one keeps it working while a member is down.
+                master. More than one keeps it working while a member is down. Without any, the
+                `TIEBEAM_*` variables count, then the login of `tiebeam login`, then the socket.
             ca: The file with the cluster's CA, or an `ssl.SSLContext`. Without it the system's
                 authorities are trusted. Certificates are always verified.
             user: The user's name.
@@ -101,17 +85,20 @@ class _Operations:
             ValueError: The arguments contradict each other, or a URL is not one of a member.
             OSError: A file cannot be read (`ssl.SSLError`: it holds no certificate).
         """
-        self._target = target(
-            urls,
-            ca=ca,
-            user=user,
-            password=password,
-            password_file=password_file,
-            token=token,
-            cert=cert,
-            timeout=timeout,
-            learn=learn,
-        )
+        given = {"ca": ca, "user": user, "cert": cert, "password": password, "token": token}
+        given = {
+            key: one
+            for key, one in {**given, "password_file": password_file}.items()
+            if one is not None
+        }
+        found, self._socket = find(os.environ) if urls is None else ({"urls": urls}, None)
+        if given.keys() - {"ca"}:
+            if self._socket:
+                raise ValueError("the local socket takes no login; give `urls`")
+            # A kept secret is that of another login.
+            found = {key: one for key, one in found.items() if key in ("urls", "ca", "user")}
+        arguments: dict[str, Any] = {"timeout": timeout, "learn": learn, **found, **given}
+        self._target = target(**arguments)
         self._calls = Calls(Protocol(self._target))
         self._names = Names()
         self._open(self._target.tls)
@@ -181,14 +168,15 @@ class Client(_Operations):
     _http: httpx.Client
 
     def _open(self, tls: ssl.SSLContext) -> None:
+        local = httpx.HTTPTransport(uds=self._socket, limits=_LIMITS) if self._socket else None
         self._http = httpx.Client(
-            verify=tls, follow_redirects=False, trust_env=False, limits=_LIMITS
+            transport=local, verify=tls, follow_redirects=False, trust_env=False, limits=_LIMITS
         )
 
     @property
     def jobs(self) -> Jobs[JobResult]:
         """Jobs as methods."""
-        return Jobs(self.exec)
+        return Jobs(self.exec, self.call)
 
     def close(self) -> None:
         """Closes the connections."""
@@ -238,7 +226,7 @@ class Client(_Operations):
         if isinstance(step, LookUp):
             return look_up(step.host)
         try:
-            answer = self._http.post(**_request(step))
+            answer = self._http.post(**{**_request(step), **(_LOCAL if self._socket else {})})
         except httpx.TransportError as error:
             return _broken(error)
         return _reply(answer)
@@ -252,8 +240,9 @@ class AsyncClient(_Operations):
     _http: httpx.AsyncClient
 
     def _open(self, tls: ssl.SSLContext) -> None:
+        local = httpx.AsyncHTTPTransport(uds=self._socket, limits=_LIMITS) if self._socket else None
         self._http = httpx.AsyncClient(
-            verify=tls, follow_redirects=False, trust_env=False, limits=_LIMITS
+            transport=local, verify=tls, follow_redirects=False, trust_env=False, limits=_LIMITS
         )
 
     @property
@@ -309,7 +298,7 @@ class AsyncClient(_Operations):
         if isinstance(step, LookUp):
             return await asyncio.to_thread(look_up, step.host)
         try:
-            answer = await self._http.post(**_request(step))
+            answer = await self._http.post(**{**_request(step), **(_LOCAL if self._socket else {})})
         except (httpx.TransportError, ssl.SSLError) as error:
             # With TLS 1.3 a member refuses a client's certificate after the handshake.
             return _broken(error)

@@ -11,6 +11,7 @@ mod start;
 
 use super::answer::{self, Answer};
 use super::connection::Connection;
+use super::console;
 use super::dispatch::Context;
 use super::facts::facts;
 use super::http::login;
@@ -70,7 +71,9 @@ pub fn methods(path: &str) -> &'static str {
 pub fn is_visit(parts: &Parts) -> bool {
     let header = |name: &str| parts.headers.get(name).map(HeaderValue::as_bytes);
     parts.method == Method::GET
-        && covers(parts.uri.path())
+        && (covers(parts.uri.path())
+            || console::methods(parts.uri.path()).is_some()
+            || console::is_at_door(parts))
         && header("sec-fetch-mode") == Some(b"navigate")
         && header("sec-fetch-dest").is_none_or(|destination| destination == b"document")
 }

@@ -14,7 +14,8 @@ pub(crate) static JOB: Job = Job {
                       members, health, versions, even_voters}`: `members` is each node's role, \
                       voter or learner, `versions` each node's version where it is known. \
                       `even_voters` is true for an even number of voters, which tolerates no more \
-                      failures than one voter less and is for a transit only.",
+                      failures than one voter less and is for a transit only. \
+                      `node_problems` has what the other members report of themselves.",
         everyone: true,
         ..Declaration::READ
     },
@@ -26,9 +27,14 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
     let (master, term) = run.world().master();
     let mut members = Map::new();
     let mut versions = Map::new();
+    let mut problems = Map::new();
     for (node, member) in &state.members {
         let role = if member.voter { "voter" } else { "learner" };
         members.insert(node.to_string(), json!(role));
+        let told = run.world().node_facts(*node)["problems"].clone();
+        if *node != master && told.get(0).is_some() && run.world().node_state(*node) == "online" {
+            problems.insert(node.to_string(), told);
+        }
         if let Some(version) = run.world().node_facts(*node).get("version") {
             versions.insert(node.to_string(), version.clone());
         }
@@ -45,6 +51,7 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
         "revision": state.revision,
         "members": members,
         "health": run.world().health(),
+        "node_problems": problems,
         "versions": versions,
         "even_voters": voters.is_multiple_of(2),
     }))

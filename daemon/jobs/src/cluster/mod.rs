@@ -12,6 +12,7 @@ pub mod node_list;
 pub mod node_modify;
 pub mod node_promote;
 pub mod node_remove;
+pub mod node_restart;
 pub mod node_resume;
 pub mod node_state;
 pub mod node_suspend;

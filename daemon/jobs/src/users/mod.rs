@@ -189,11 +189,31 @@ pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
+/// A shorter password can be found by trying, once its hash has leaked.
+const ADVISED_CHARS: u64 = 12;
+
+/// The hash of a new password that is long enough.
+async fn hash_new(run: &Run, password: String) -> Result<String, JobError> {
+    let least = tiebeam_core::settings::integer(&run.state().config, "login", "password_chars_min");
+    match password.chars().count() as u64 {
+        chars if chars < least => {
+            return Err(JobError::Failed(format!(
+                "`password` needs {least} characters (login.password_chars_min)"
+            )));
+        }
+        ..ADVISED_CHARS => {
+            run.warn(format!("the password has fewer than {ADVISED_CHARS} characters"))
+        }
+        _ => {}
+    }
+    run.world().hash_password(password).await
+}
+
 /// The hash of the parameter `password`: made here, or with `encode_passwd: false` given.
 pub(crate) async fn password_hash(run: &Run) -> Result<String, JobError> {
     let password = run.text("password").unwrap_or_default().to_owned();
     if run.flag("encode_passwd", true) {
-        return run.world().hash_password(password).await;
+        return hash_new(run, password).await;
     }
     run.world().check_ready_hash(&password)?;
     Ok(password)

@@ -57,7 +57,7 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
         ));
     }
     let password = run.text("password").unwrap_or_default().to_owned();
-    let hash = run.world().hash_password(password).await?;
+    let hash = super::hash_new(&run, password).await?;
     users::set_password(&run, name, hash)?;
     Ok(Value::Null)
 }

@@ -149,6 +149,7 @@ impl Running {
         data: PathBuf,
         address: String,
         log: PathBuf,
+        console: Option<&std::path::Path>,
     ) -> Result<Running, DevError> {
         if UnixStream::connect(data.join(crate::program::run::SOCKET)).is_ok() {
             // It would answer in the place of the new one, whose log is its own, too.
@@ -163,6 +164,7 @@ impl Running {
             .arg("--data")
             .arg(&data)
             .env(crate::home::settings::load::DEV, "1")
+            .envs(console.map(|folder| (tiebeamd_front::console::FOLDER_VARIABLE, folder)))
             .stdin(Stdio::null())
             .stdout(file)
             .stderr(errors)

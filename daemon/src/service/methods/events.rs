@@ -46,7 +46,8 @@ pub(super) const EVENTS: Method = Method {
     right: Right::LoggedIn,
     arguments: &["id", "timeout_s"],
     signatures: &[&["array", "string"], &["array", "string", "double"]],
-    help: "events(id[, timeout_s]): what happened since the last call; empty after the time",
+    help: "events(id[, timeout_s]): what happened since the last call; empty after the time. \
+           With a filter in place of the id, the last entry is {cursor} for the next `since`",
     run: |engine, call, arguments| Box::pin(events(engine, call, arguments)),
 };
 
@@ -153,14 +154,18 @@ fn unsubscribe(engine: &Engine, call: &Call, a: &Arguments) -> Result<Value, Rpc
 }
 
 async fn events(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
-    let (user, id) = (user_of(&call), a.text(0)?);
+    let (user, id) = (user_of(&call), (!a.value(0).is_object()).then(|| a.text(0)).transpose()?);
     let seconds = a.seconds(1, 30, POLL_S)?;
-    let (filter, mut at) = engine.subscriptions.find(user, id)?;
+    let (filter, mut at) = match id {
+        Some(id) => engine.subscriptions.find(user, id)?,
+        None => Filter::read(a.value(0))
+            .map(|filter| (filter.clone(), first_place(&engine, &filter)))?,
+    };
     let _waits = engine.waiting.begin(user)?;
     let until = tokio::time::Instant::now() + Duration::from_secs_f64(seconds);
     let mut news = News::from_now(&engine);
     let mut revoked = std::pin::pin!(until_revoked(&engine, &call));
-    let found = loop {
+    let mut found = loop {
         let (found, next) = page(&engine, user, &filter, at);
         let moved = next != at;
         at = next;
@@ -177,6 +182,9 @@ async fn events(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, 
             () = &mut revoked => break found,
         }
     };
-    engine.subscriptions.read_to(id, at);
+    match id {
+        Some(id) => engine.subscriptions.read_to(id, at),
+        None => found.push(json!({"cursor": cursor_text(at.cursor)})),
+    }
     Ok(json!(found))
 }

@@ -13,11 +13,15 @@ use tiebeam_core::State;
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::select::Selector;
 use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
-use tiebeam_proto::{ErrorCode, RpcError, Stage};
+use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
 use tiebeam_proto::{canonical, report};
 use tiebeamd_front::seam::{Call, MethodClass};
 use tiebeamd_store::history::{HistoryError, PAGE_RECORDS_MAX, Page, Request};
+
+/// By how much a part can outlive a whole that was stopped: the longest deadline of such a part.
+const OUTLIVED_US: i64 = 7 * 86_400_000_000;
 
 pub(super) const JOB_HISTORY: Method = Method {
     name: "job_history",
@@ -43,6 +47,11 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
         let (whole, _) = crate::pipeline::result::visible(&engine, &user, whole)?;
         request.filter.user.get_or_insert_with(|| whole.user.to_string());
         request.filter.since = request.filter.since.max(whole.stages.submitted);
+        let last = whole.stages.finished.map(|end| match whole.outcome {
+            Some(Outcome::Ok) => end,
+            _ => Time(end.0.saturating_add(OUTLIVED_US)),
+        });
+        request.filter.until = request.filter.until.or(last);
     }
     let only_live = request.filter.stage.is_some_and(|stage| stage < Stage::Finished);
     if !only_live {

@@ -323,7 +323,7 @@ async fn job_cancel(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
     let state = engine.board.state();
     let user = user_of(&call);
     // An auditor reads every job's record and does nothing else.
-    let may = user == &*record.user || user == "root" || state.is_in_any(user, &["exaadm"]);
+    let may = user == &*record.user || state.may_cancel_any(user);
     if !may {
         engine.auth.note_denied(user, &submit::source_text(call.source), "job_cancel");
         return Err(RpcError::new(

@@ -5,6 +5,7 @@
 
 pub mod arguments;
 mod catalogue;
+mod console;
 mod events;
 mod history;
 mod jobs;
@@ -55,6 +56,7 @@ pub struct Method {
 
 /// Every method, in the order of names.
 pub static METHODS: &[Method] = &[
+    console::CONSOLE_CODE,
     events::EVENTS,
     jobs::JOB_CANCEL,
     catalogue::JOB_DESC,

@@ -4,7 +4,7 @@ use super::arguments::Arguments;
 use super::jobs::note_read;
 use super::{Method, Right, user_of};
 use crate::engine::Engine;
-use crate::pipeline::result;
+use crate::pipeline::{live, result};
 use crate::upkeep::outputs::spread::{self, OutputError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -37,6 +37,13 @@ async fn job_output(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
             RpcError::new(ErrorCode::InvalidArguments, text).field("from")
         })?,
     };
+    if command.result == "open" && record.outcome.is_none() {
+        let piece = live::piece(&engine, command.node, (&record.job, &command.name), from).await;
+        let end = from.saturating_add(piece.len() as u64);
+        let next = (piece.len() >= live::PIECE_BYTES).then_some(end);
+        let piece = json!({BASE64_KEY: STANDARD.encode(piece)});
+        return Ok(json!({"piece": piece, "next": next, "output_bytes": end, "running": true}));
+    }
     let (piece, is_last) = spread::piece_of(&engine, &command, from).await.map_err(missing)?;
     let next = (!is_last).then(|| from + piece.len() as u64);
     Ok(json!({

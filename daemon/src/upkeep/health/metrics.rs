@@ -86,6 +86,11 @@ fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let is_online = |member: &&Member| engine.cluster.is_online(member.raft_id);
     let online = count(state.members.values().filter(is_online).count());
     vec![
+        (
+            "problems",
+            "Entries of `problems` on this node",
+            count(super::verdict(engine)["problems"].as_array().map_or(0, Vec::len)),
+        ),
         ("applied_index", "Log index applied here", state.applied),
         ("term", "Newest raft term known here", engine.role.borrow().term),
         ("is_master", "Whether this node is the master", u64::from(engine.is_master())),

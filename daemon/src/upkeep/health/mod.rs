@@ -67,6 +67,7 @@ pub fn node(engine: &Engine, node: u32) -> Value {
             "lag_records": engine.job_files.lag.load(Relaxed),
             "skipped": engine.job_files.skipped.load(Relaxed),
         },
+        "problems": Vec::from_iter(problems_here(engine).into_iter().map(|one| one.text)),
         "waiting_calls": engine.waiting.count(),
         "certificates": crate::upkeep::certificates::serving::facts(engine),
     })
@@ -126,6 +127,9 @@ pub fn problems(engine: &Engine) -> Vec<Problem> {
             format!("not back in service after an update: {names:.500}. {first}: {why}"),
         );
     }
+    for (feed, why) in engine.arrears.of("feed_stuck") {
+        of_all("feed", format!("nobody has taken the feed {feed} for an hour: {why}"));
+    }
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
         of_all("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));
@@ -163,6 +167,12 @@ fn problems_here(engine: &Engine) -> Vec<Problem> {
     if engine.metrics.snapshot_missing.tried().is_some() {
         let text = "no snapshot can be written: the log here does not get shorter";
         add("snapshot", text.to_owned());
+    }
+    if crate::home::restart::is_outdated() {
+        add(
+            "outdated",
+            "another tiebeamd is installed than the one that runs: see node_restart".to_owned(),
+        );
     }
     if !engine.notices.is_written() {
         let text = "what this node sees is in memory only: the file `notices` cannot be written";

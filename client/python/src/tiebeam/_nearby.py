@@ -1,0 +1,73 @@
+"""The cluster of a client without arguments, found as the command line finds it."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from ._target import arguments_from_environment
+
+SOCKET = "/var/lib/tiebeam/tiebeam.sock"
+
+
+def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
+    """The constructor's arguments, and the socket if the cluster is reached by that.
+
+    Raises:
+        ValueError: Neither variables, nor a login, nor a socket name a cluster.
+    """
+    if environ.get("TIEBEAM_URL") or environ.get("TIEBEAM_DEV"):
+        return arguments_from_environment(environ), None
+    home = Path(environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "tiebeam"
+    cluster = environ.get("TIEBEAM_CLUSTER")
+    file = (home / "clusters" / cluster if cluster else home) / "client.yaml"
+    kept = _read(file.read_text(encoding="utf-8-sig")) if file.exists() else {}
+    if kept.get("url"):
+        return _arguments(kept), None
+    socket = environ.get("TIEBEAM_SOCKET") or SOCKET
+    if cluster or not Path(socket).exists():
+        raise ValueError("no cluster is named: give `urls`, set TIEBEAM_URL, or run tiebeam login")
+    return {"urls": "https://localhost", "learn": False}, socket
+
+
+def _arguments(kept: Mapping[str, list[str]]) -> dict[str, Any]:
+    one = {key: values[0] for key, values in kept.items() if values}
+    found: dict[str, Any] = {key: one[key] for key in ("ca", "user") if key in one}
+    places = kept["url"] + kept.get("members", [])
+    found["urls"] = [place if "://" in place else f"https://{place}" for place in places]
+    if "token_file" in one and Path(one["token_file"]).exists():
+        found["token"] = Path(one["token_file"]).read_text(encoding="utf-8")
+    elif "password_file" in one:
+        found["password_file"] = one["password_file"]
+    if "cert" in one and "key" in one:
+        found["cert"] = (one["cert"], one["key"])
+    return found
+
+
+def _read(text: str) -> dict[str, list[str]]:
+    """The YAML that `tiebeam login` writes: keys with a text or a list of texts."""
+    kept: dict[str, list[str]] = {}
+    values: list[str] = []
+    for line in map(str.strip, text.splitlines()):
+        if not line or line.startswith(("#", "---")):
+            continue
+        match = re.fullmatch(r"(?:(\w+):|-)\s*(.*)", line)
+        if match is None:
+            raise ValueError("client.yaml is not as tiebeam login writes it; give `urls`")
+        key, rest = match.groups()
+        if key:
+            values = kept[key] = []
+        items = rest.strip("[]").split(",") if rest.startswith("[") else [rest]
+        values.extend(_scalar(item.strip()) for item in items if item.strip())
+    return kept
+
+
+def _scalar(text: str) -> str:
+    if text.startswith('"'):
+        return str(json.JSONDecoder().raw_decode(text)[0])
+    if text.startswith("'"):
+        return text[1 : text.rindex("'")].replace("''", "'")
+    return text.split(" #")[0].rstrip()

@@ -1,0 +1,128 @@
+//! Outputs that are lists of like things: as a table, as CSV, or their names alone.
+
+use super::screen::{Screen, tone_of};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+use tiebeam_proto::natural;
+
+/// JSON sorts keys by their names, and people read these first.
+const FIRST: [&str; 10] =
+    ["name", "device", "permit", "id", "devices", "target", "result", "runs", "from", "to"];
+/// A wider cell is read better in YAML.
+const CELL_CHARS_MAX: usize = 200;
+
+/// The value of `--output`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[expect(missing_docs, reason = "a comment here would be a line in every help text")]
+pub enum Format {
+    Table,
+    Yaml,
+    Csv,
+    Name,
+}
+
+struct Listing {
+    columns: Vec<String>,
+    cells: Vec<Vec<String>>,
+    /// What the output has beside `rows`.
+    rest: Map<String, Value>,
+}
+
+fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Array(list) => Vec::from_iter(list.iter().map(cell)).join(", "),
+        Value::Object(map) => {
+            Vec::from_iter(map.iter().map(|(key, one)| format!("{key}={}", cell(one)))).join(" ")
+        }
+        other => other.to_string(),
+    }
+}
+
+impl Listing {
+    /// A list, a map of maps, or a map with `rows`.
+    fn of(output: &Value) -> Option<Listing> {
+        let named = |row: &Value| if row.is_object() { row.clone() } else { json!({"name": row}) };
+        let mut rest = output.as_object().cloned().unwrap_or_default();
+        let rows: Vec<Value> = match rest.remove("rows").as_ref().unwrap_or(output) {
+            Value::Array(list) => list.iter().map(named).collect(),
+            _ if output.as_object()?.values().all(Value::is_object) => {
+                let mut all = Vec::from_iter(output.as_object()?.clone());
+                all.sort_by_cached_key(|(key, _)| natural::key(key));
+                rest.clear();
+                let keyed = |(key, mut row): (String, Value)| {
+                    if row["name"] != key && cell(&row["id"]) != key {
+                        let column = if row["name"].is_null() { "name" } else { "key" };
+                        row[column] = json!(key);
+                    }
+                    row
+                };
+                all.into_iter().map(keyed).collect()
+            }
+            _ => return None,
+        };
+        let keys =
+            BTreeSet::from_iter(rows.iter().filter_map(Value::as_object).flat_map(Map::keys));
+        let mut columns = Vec::from_iter(keys.into_iter().cloned());
+        columns
+            .sort_by_key(|key| FIRST.iter().position(|first| first == key).unwrap_or(FIRST.len()));
+        let cells =
+            rows.iter().map(|row| columns.iter().map(|key| cell(&row[key])).collect()).collect();
+        Some(Listing { columns, cells, rest })
+    }
+
+    fn table(&self, screen: &Screen) -> String {
+        let is_used =
+            |at: &usize| !screen.terminal || self.cells.iter().any(|row| !row[*at].is_empty());
+        let used = Vec::from_iter((0..self.columns.len()).filter(is_used));
+        let toned = |row: &Vec<String>| {
+            used.iter().map(|at| (row[*at].clone(), tone_of(&row[*at]))).collect()
+        };
+        let header = Vec::from_iter(used.iter().map(|at| self.columns[*at].as_str()));
+        let table = screen.rows(&header, &Vec::from_iter(self.cells.iter().map(toned)));
+        let rest = self.rest.iter().filter(|(_, value)| screen.terminal && !cell(value).is_empty());
+        table
+            + &String::from_iter(rest.map(|(key, value)| {
+                screen.line(&format!("{key}: {}", cell(value))).into_owned() + "\n"
+            }))
+    }
+
+    fn csv(&self) -> String {
+        let quoted = |cell: &String| match cell.contains([',', '"', '\n', '\r']) {
+            true => format!("\"{}\"", cell.replace('"', "\"\"")),
+            false => cell.clone(),
+        };
+        let lines = [&self.columns].into_iter().chain(&self.cells).filter(|row| !row.is_empty());
+        lines.map(|row| Vec::from_iter(row.iter().map(quoted)).join(",") + "\n").collect()
+    }
+
+    /// A diff, a command's output and a tree of the configuration are no lists to a reader.
+    fn reads_well(&self) -> bool {
+        let is_short = |cell: &String| cell.len() <= CELL_CHARS_MAX && !cell.contains('\n');
+        let is_filled = |at: &usize| self.cells.iter().all(|row| !row[*at].is_empty());
+        (0..self.columns.len()).filter(is_filled).count() > 1
+            && !self.columns.iter().any(|key| key == "op" || key == "output")
+            && self.cells.iter().flatten().all(is_short)
+    }
+}
+
+/// An output in this format; `None` if the output is to be shown as it is.
+pub fn render(output: &Value, format: Option<Format>, screen: &Screen) -> Option<String> {
+    let format_or_usual =
+        format.or(screen.terminal.then_some(Format::Table)).filter(|_| !screen.json)?;
+    let listing = Listing::of(output).filter(|listing| format.is_some() || listing.reads_well())?;
+    match format_or_usual {
+        Format::Yaml => None,
+        Format::Table => Some(listing.table(screen)),
+        Format::Csv => Some(screen.text(&listing.csv()).into_owned()),
+        Format::Name => Some(
+            listing
+                .cells
+                .iter()
+                .filter_map(|row| row.first())
+                .map(|name| screen.line(name).into_owned() + "\n")
+                .collect(),
+        ),
+    }
+}

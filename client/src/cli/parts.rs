@@ -1,0 +1,91 @@
+//! The parts of a job, below their whole.
+
+use super::screen::{Screen, tone_of};
+use crate::blocking::Client;
+use crate::error::Error;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+
+/// Parts that `show` lists.
+const LISTED_MAX: usize = 100;
+
+/// What was last printed of each live part, and how deep that part lies.
+#[derive(Debug, Default)]
+pub struct Parts(BTreeMap<String, (usize, String)>);
+
+fn line(part: &Value, depth: usize, screen: &Screen) -> String {
+    if screen.json {
+        let keys = ["job", "name", "whole", "key", "outcome", "percent", "text"];
+        return screen
+            .text(&format!("{}\n", Value::from_iter(keys.map(|key| (key, part[key].clone())))))
+            .into_owned();
+    }
+    let text = |value: &Value| screen.line(value.as_str().unwrap_or_default()).into_owned();
+    let state = match (text(&part["outcome"]), part["percent"].as_u64()) {
+        (outcome, Some(percent)) if outcome.is_empty() => {
+            format!("{percent} %: {}", text(&part["text"]))
+        }
+        (outcome, None) if outcome.is_empty() => text(&part["key"]),
+        (outcome, _) => {
+            let (word, why) =
+                (screen.toned(&outcome, tone_of(&outcome)), text(&part["result"]["result_desc"]));
+            format!("{}: {word} {why}", text(&part["key"]))
+        }
+    };
+    format!(
+        "{}{} {} {}\n",
+        "  ".repeat(depth),
+        text(&part["job"]),
+        text(&part["name"]),
+        state.trim_end()
+    )
+}
+
+fn live(whole: &Value, depth: usize) -> Vec<(usize, &Value)> {
+    let parts = whole["parts"].as_array().into_iter().flatten();
+    parts.flat_map(|part| [(depth, part)].into_iter().chain(live(part, depth + 1))).collect()
+}
+
+impl Parts {
+    /// A line for each part that has ended or moved on since the last `job_info`.
+    pub fn news(
+        &mut self,
+        info: &Value,
+        client: &Client,
+        screen: &Screen,
+    ) -> Result<String, Error> {
+        let (mut before, mut moved, mut ended) =
+            (std::mem::take(&mut self.0), String::new(), String::new());
+        for (depth, part) in live(info, 1) {
+            let (id, now) = (part["job"].as_str().unwrap_or_default(), line(part, depth, screen));
+            if before.remove(id).is_none_or(|(_, said)| said != now) {
+                moved += &now;
+            }
+            self.0.insert(id.to_owned(), (depth, now));
+        }
+        for (id, (depth, _)) in before.iter().rev() {
+            ended += &line(&client.info(id)?, *depth, screen);
+        }
+        Ok(ended + &moved)
+    }
+}
+
+/// The lines of `show`: the newest parts that have ended, then the live ones.
+pub fn listed(info: &Value, client: &Client, screen: &Screen) -> String {
+    let mut filter = Map::from_iter([("whole".to_owned(), info["job"].clone())]);
+    filter.insert("limit".to_owned(), json!(1000));
+    if !["firmware_", "device_", "node_remove"]
+        .iter()
+        .any(|start| info["name"].as_str().is_some_and(|name| name.starts_with(start)))
+    {
+        return String::new();
+    }
+    // An older master does not know the filter.
+    let records = client.history_pages(filter).map_while(Result::ok).flat_map(|page| page.records);
+    let mut ended =
+        Vec::from_iter(records.filter(|part| part["outcome"].is_string()).take(LISTED_MAX + 1));
+    let more = if ended.len() > LISTED_MAX { "  …\n" } else { "" };
+    ended.truncate(LISTED_MAX);
+    let all = ended.iter().rev().map(|part| (1, part)).chain(live(info, 1));
+    more.to_owned() + &String::from_iter(all.map(|(depth, part)| line(part, depth, screen)))
+}

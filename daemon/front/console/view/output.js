@@ -1,0 +1,102 @@
+// What one command prints, read by its offset so that no line is lost or comes twice.
+// The text stands in plain blocks, so search, selection and screen readers are the browser's own.
+
+import { address } from "../address.js";
+import { call } from "../api.js";
+import { visible } from "./json.js";
+
+const BLOCK_LINES = 1000;
+const BLOCK_CHARS = 256 << 10;
+/** Characters that are kept of each end. */
+const END_CHARS = 16 << 20;
+
+export class Output {
+  element = Object.assign(document.createElement("div"), {
+    className: "output",
+    tabIndex: 0,
+    role: "region",
+  });
+  isComplete = false;
+  #from = 0;
+  #decoder = new TextDecoder();
+  #block = document.createElement("pre");
+  #lines = 0;
+  #chars = 0;
+  #headChars = 0;
+  #tailChars = 0;
+  /** @type {[Element, number][]} */
+  #tail = [];
+  #gap = Object.assign(document.createElement("p"), {
+    className: "notice doubtful",
+    textContent: "The middle is left out here. Save has all of it.",
+  });
+
+  /** @param {string} job @param {string} command */
+  constructor(job, command) {
+    this.name = [job, command];
+    this.element.ariaLabel = `Output of ${command}`;
+    this.element.addEventListener("keydown", (event) => {
+      // Smooth scrolling would lay out every block on its way.
+      if (event.key !== "End" && event.key !== "Home") return;
+      event.preventDefault();
+      this.element.scrollTop = event.key === "End" ? this.element.scrollHeight : 0;
+    });
+  }
+
+  /** Reads what is new, for as long as the page shows this output. */
+  async read() {
+    const box = this.element;
+    while (!this.isComplete && box.isConnected) {
+      const { piece, next, running } = await call("job_output", [...this.name, this.#from]);
+      const raw = atob(piece.base64);
+      const bytes = new Uint8Array(raw.length);
+      for (let at = 0; at < raw.length; at++) bytes[at] = raw.charCodeAt(at);
+      const follows =
+        (running || this.#from > 0) && box.scrollHeight - box.scrollTop - box.clientHeight < 40;
+      this.#from += bytes.length;
+      this.isComplete = next === null && !running;
+      this.#append(visible(this.#decoder.decode(bytes, { stream: !this.isComplete })));
+      if (follows) box.scrollTop = box.scrollHeight;
+      if (next === null) return;
+    }
+  }
+
+  /** @param {string} text */
+  #append(text) {
+    for (let start = 0, end = 0; start < text.length; start = end) {
+      if (this.#lines >= BLOCK_LINES || this.#chars >= BLOCK_CHARS) this.#closeBlock();
+      while (end < text.length && this.#lines < BLOCK_LINES) {
+        end = text.indexOf("\n", end) + 1 || text.length;
+        if (text[end - 1] === "\n") this.#lines++;
+      }
+      this.#block.append(text.slice(start, end));
+      this.#chars += end - start;
+      if (!this.#block.isConnected) this.element.append(this.#block);
+    }
+  }
+
+  #closeBlock() {
+    this.#block.className = "full";
+    if (this.#headChars < END_CHARS) {
+      this.#headChars += this.#chars;
+    } else {
+      this.#tail.push([this.#block, this.#chars]);
+      this.#tailChars += this.#chars;
+    }
+    while (this.#tailChars > END_CHARS) {
+      const [[block, chars]] = this.#tail.splice(0, 1);
+      block.replaceWith(this.#gap);
+      this.#tailChars -= chars;
+    }
+    [this.#block, this.#lines, this.#chars] = [document.createElement("pre"), 0, 0];
+  }
+
+  /** A link cannot carry the page's key, so the member gives a code for one download. */
+  async save() {
+    const { code } = await call("console_code", this.name);
+    Object.assign(document.createElement("a"), {
+      href: address(`save/${code}`),
+      download: `${this.name.join("-")}.txt`,
+    }).click();
+  }
+}

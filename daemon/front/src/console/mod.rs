@@ -1,0 +1,83 @@
+//! `/console/`: the pages for browsers, their login, and their way to the API.
+//!
+//! Anybody may have the `files`. Everything else needs the `session`, or a code of `console_code`.
+
+mod files;
+mod session;
+
+pub use files::FOLDER_VARIABLE;
+pub(crate) use session::claim;
+
+use super::answer::{self, Answer};
+use super::connection::Connection;
+use super::http::refused;
+use http::header::{ACCEPT, CONTENT_DISPOSITION, HeaderValue};
+use http::request::Parts;
+use http::{Method, StatusCode};
+use hyper::body::Incoming;
+
+/// Where the pages call the API. A member passes these calls on, and never redirects them.
+pub const RPC: &str = "/console/rpc";
+pub(crate) const ROOT: &str = "/console/";
+const SESSION: &str = "/console/session";
+const SAVE: &str = "/console/save/";
+
+/// lit-html makes the only HTML, from templates that stand in the scripts.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                      connect-src 'self'; base-uri 'none'; form-action 'none'; \
+                      frame-ancestors 'none'; require-trusted-types-for 'script'; \
+                      trusted-types lit-html";
+
+/// The methods of a path that is the console's.
+pub(crate) fn methods(path: &str) -> Option<&'static str> {
+    match path {
+        SESSION => Some("POST, DELETE"),
+        _ if path.starts_with(SAVE) => Some("GET"),
+        _ => (path == "/console" || path.starts_with(ROOT)).then_some("GET, HEAD"),
+    }
+}
+
+/// Whether a browser asks for the root of the host.
+pub(crate) fn is_at_door(parts: &Parts) -> bool {
+    let accepted = || parts.headers.get(ACCEPT).and_then(|all| all.to_str().ok());
+    parts.method == Method::GET
+        && parts.uri.path() == "/"
+        && accepted().is_some_and(|all| all.contains("text/html"))
+}
+
+/// Answers every request but a call.
+pub(crate) async fn answer(
+    connection: &Connection,
+    mut parts: Parts,
+    mut body: Incoming,
+) -> Answer {
+    let mut answer = match (parts.uri.path(), parts.uri.path().strip_prefix(SAVE)) {
+        (SESSION, _) => session::answer(connection, &mut parts, &mut body).await,
+        ("/console", _) => answer::redirect(ROOT),
+        (_, Some(code)) => save(connection, code).await,
+        (path, None) => files::answer(path).await,
+    };
+    let guards = [
+        ("content-security-policy", POLICY),
+        ("x-content-type-options", "nosniff"),
+        ("referrer-policy", "same-origin"),
+        ("cross-origin-opener-policy", "same-origin"),
+    ];
+    for (name, value) in guards {
+        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    refused(&parts, body, answer).await
+}
+
+async fn save(connection: &Connection, code: &str) -> Answer {
+    match connection.shared.service.download(code.to_owned()).await {
+        Ok(bytes) => {
+            let mut answer = answer::with_body(StatusCode::OK, "application/octet-stream", bytes);
+            answer
+                .headers_mut()
+                .insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+            answer
+        }
+        Err(why) => answer::text(StatusCode::NOT_FOUND, why),
+    }
+}

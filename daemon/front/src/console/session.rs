@@ -1,0 +1,104 @@
+//! The console's login: a token in a cookie, and the page's key in a header. No foreign page can
+//! send both.
+
+use crate::answer::{self, Answer};
+use crate::body;
+use crate::connection::Connection;
+use crate::dispatch::Context;
+use crate::facts::facts;
+use crate::http::login;
+use crate::login::Claim;
+use crate::seam::{Credentials, LoginError, Proof, Service};
+use http::header::{COOKIE, HeaderValue, SET_COOKIE};
+use http::request::Parts;
+use http::{HeaderMap, Method, StatusCode};
+use hyper::body::Incoming;
+use serde::Deserialize;
+use std::sync::Arc;
+use tiebeam_proto::Params;
+use tiebeam_proto::limits::BODY_BYTES_BEFORE_LOGIN;
+use zeroize::Zeroizing;
+
+const KEY: &str = "tiebeam-key";
+/// A shorter key could be guessed from its hash in the token.
+const KEY_BYTES_MIN: usize = 16;
+
+#[derive(Deserialize)]
+struct Form {
+    name: Option<String>,
+    password: Option<String>,
+    code: Option<String>,
+}
+
+fn key(headers: &HeaderMap) -> Option<Zeroizing<String>> {
+    let key = headers.get(KEY)?.to_str().ok().filter(|key| key.len() >= KEY_BYTES_MIN)?;
+    Some(Zeroizing::new(key.to_owned()))
+}
+
+fn token(headers: &HeaderMap, service: &dyn Service) -> Option<Zeroizing<String>> {
+    let name = service.console_cookie()?;
+    // Other programs of the host set cookies too, and not all of those are ASCII.
+    let pairs =
+        headers.get_all(COOKIE).iter().flat_map(|all| all.as_bytes().split(|byte| *byte == b';'));
+    let mut pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='));
+    pairs.find(|(own, _)| *own == name).map(|(_, token)| Zeroizing::new(token.to_owned()))
+}
+
+/// The only login that counts below `/console/`.
+pub fn claim(headers: &HeaderMap, service: &dyn Service) -> Claim {
+    let both = token(headers, service).zip(key(headers));
+    both.map_or(Claim::Malformed, |(token, key)| Claim::Login(Credentials::Session { token, key }))
+}
+
+fn with_cookie(mut answer: Answer, service: &dyn Service, value: &str) -> Answer {
+    let name = service.console_cookie().unwrap_or_default();
+    let cookie =
+        HeaderValue::try_from(format!("{name}={value}; Path=/; Secure; HttpOnly; SameSite=Strict"));
+    answer.headers_mut().extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
+    answer
+}
+
+/// Opens, renews or ends a session.
+pub async fn answer(connection: &Connection, parts: &mut Parts, body: &mut Incoming) -> Answer {
+    let service = connection.shared.service.as_ref();
+    let Some(key) = key(&parts.headers) else { return answer::unauthorized(None) };
+    let read = body::read(body, parts, BODY_BYTES_BEFORE_LOGIN, &connection.shared.admission).await;
+    let form = read.ok().and_then(|body| serde_json::from_slice(&body.bytes).ok());
+    let proof = match (&parts.method, form, token(&parts.headers, service)) {
+        (&Method::DELETE, _, Some(token)) => return end(connection, parts, token, key).await,
+        (&Method::DELETE, ..) => return answer::unauthorized(None),
+        (_, Some(Form { name: Some(user), password, .. }), _) => Proof::Login(Credentials::Basic {
+            user,
+            password: Zeroizing::new(password.unwrap_or_default()),
+        }),
+        (_, Some(Form { code: Some(code), .. }), _) => Proof::Code(code),
+        (_, Some(_), Some(token)) => Proof::Login(Credentials::Session { token, key: key.clone() }),
+        _ => return answer::unauthorized(None),
+    };
+    match service.open_session(proof, key, connection.peer.source()).await {
+        Ok((token, about)) => with_cookie(answer::json(StatusCode::OK, &about), service, &token),
+        Err(LoginError::Wrong) => answer::unauthorized(None),
+        Err(error) => answer::unavailable(&error.to_string()),
+    }
+}
+
+async fn end(
+    connection: &Connection,
+    parts: &Parts,
+    token: Zeroizing<String>,
+    key: Zeroizing<String>,
+) -> Answer {
+    let (service, params) =
+        (connection.shared.service.as_ref(), Params::Positional(vec![token.as_str().into()]));
+    let caller = match login(connection, parts, Credentials::Session { token, key }).await {
+        Ok(caller) => caller,
+        Err(answer) => return answer,
+    };
+    let mut facts = facts("json-rpc", parts, &connection.peer, service.node_id(), Some(&caller), 0);
+    facts.path = super::RPC.to_owned();
+    let ended =
+        Context::new(connection, Some(caller), Arc::new(facts)).call("user_logout", params).await;
+    let answer =
+        ended.map_or_else(|error| answer::unavailable(&error.message), |_| answer::no_content());
+    with_cookie(answer, service, "; Max-Age=0")
+}

@@ -1,0 +1,99 @@
+//! A feed's entry in the configuration, and what the jobs on feeds share.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::feed::SECTION;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::{State, level};
+use tiebeam_devices::registry::{entries, find};
+use tiebeam_proto::Outcome;
+
+pub(crate) const NAME: Param = Param::must("name", Type::Name, "the feed's name");
+
+/// A job that changes one feed that exists.
+pub(crate) const DECLARATION: Declaration = Declaration {
+    group: "feeds",
+    params: &[NAME],
+    examples: &[r#"{"name": "ops"}"#],
+    locks: |_, params| vec![Lock::write(format!("{SECTION}/{}", name(params)))],
+    state_check: |state, _, params| find(&feeds(state), ("name", "feed"), name(params)).map(drop),
+    since_level: level::FEEDS,
+    ..Declaration::MODIFY
+};
+
+/// The open fields of an entry. `to` and `secret` stand beside them, sealed.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Feed {
+    /// What the receiver takes.
+    #[serde(rename = "as")]
+    pub form: Form,
+    /// What people may see of `to`.
+    pub receiver: String,
+    /// Which records are sent.
+    pub what: What,
+    /// Who vouches for the receiver, PEM.
+    pub authority: Option<String>,
+}
+
+/// What a receiver takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "the manual has the table")]
+pub enum Form {
+    #[default]
+    Webhook,
+    Slack,
+    Teams,
+    Mail,
+    Lines,
+}
+
+/// The filter of a feed. An empty list has its default.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct What {
+    kinds: Vec<Sort>,
+    outcomes: Vec<Outcome>,
+    pub(crate) names: Vec<String>,
+    users: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Sort {
+    Read,
+    Modify,
+    Act,
+    Event,
+}
+
+impl What {
+    /// Whether a record of the history is sent.
+    pub fn keeps(&self, record: &Value) -> bool {
+        fn allows<'a, T: PartialEq + Deserialize<'a>>(list: &[T], value: &'a Value) -> bool {
+            T::deserialize(value).is_ok_and(|one| list.is_empty() || list.contains(&one))
+        }
+        if record["event"].is_string() {
+            return self.kinds.contains(&Sort::Event);
+        }
+        let kinds =
+            if self.kinds.is_empty() { &[Sort::Modify, Sort::Act] } else { &self.kinds[..] };
+        record["mode"] != "dry_run"
+            && allows(kinds, &record["kind"])
+            && allows(&self.outcomes, &record["outcome"])
+            && allows(&self.names, &record["name"])
+            && allows(&self.users, &record["user"])
+    }
+}
+
+/// All feeds.
+pub fn feeds(state: &State) -> BTreeMap<String, Feed> {
+    entries(&state.config, &[SECTION])
+}
+
+pub(crate) fn name(params: &Params) -> &str {
+    params.get("name").and_then(Value::as_str).unwrap_or_default()
+}

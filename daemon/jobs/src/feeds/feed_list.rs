@@ -1,0 +1,37 @@
+//! `feed_list`: the feeds, and how far each is.
+
+use super::entry::{self, feeds};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::Declaration;
+use tiebeam_core::feed::SECTION;
+use tiebeam_core::path::path;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "feed_list",
+        group: entry::DECLARATION.group,
+        summary: "List the feeds, and how far each is",
+        description: "Returns `[{name, as, to, what, cursor, behind, error}]`. `behind` counts \
+                      records of all kinds, and lags by up to 5 seconds.",
+        since_level: entry::DECLARATION.since_level,
+        ..Declaration::READ
+    },
+    run: |run| Box::pin(feed_list(run)),
+};
+
+async fn feed_list(run: Run) -> Result<Value, JobError> {
+    let state = run.state();
+    let rows = feeds(&state).into_iter().map(|(name, feed)| {
+        json!({
+            "name": name,
+            "as": feed.form,
+            "to": feed.receiver,
+            "what": state.config.value(&path(&[SECTION, &name, "what"])),
+            "cursor": state.cursor_of(&name),
+            "behind": state.chain.index.saturating_sub(state.cursor_of(&name)),
+            "error": run.world().arrear("feed", &name),
+        })
+    });
+    Ok(rows.collect())
+}

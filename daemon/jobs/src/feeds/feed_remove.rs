@@ -1,0 +1,22 @@
+//! `feed_remove`: ends a feed.
+
+use super::entry;
+use crate::Job;
+use serde_json::Value;
+use tiebeam_core::declaration::Declaration;
+use tiebeam_core::feed::SECTION;
+use tiebeam_core::path::path;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "feed_remove",
+        summary: "End a feed",
+        description: "What the feed has not sent yet is never sent.",
+        ..entry::DECLARATION
+    },
+    run: |run| {
+        Box::pin(async move {
+            run.remove(&path(&[SECTION, entry::name(run.params())])).and(Ok(Value::Null))
+        })
+    },
+};

@@ -1,0 +1,122 @@
+//! `feed_set`: makes a feed, or changes its fields.
+
+use super::entry::{self, Form, What, feeds};
+use crate::{Job, JobError, Run};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tiebeam_core::State;
+use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
+use tiebeam_core::feed::SECTION;
+use tiebeam_core::path::path;
+use tiebeam_devices::address::Address;
+use tiebeam_proto::RpcError;
+
+/// The master reads the whole history once for each feed.
+const FEEDS_MAX: usize = 32;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "feed_set",
+        summary: "Send the history to a webhook, a chat, a mailbox or a file",
+        description: "A new feed begins with this job. An existing feed keeps its cursor, and the \
+                      fields that are not given. Nothing is lost while the receiver is away.",
+        params: &[
+            entry::NAME,
+            Param::may("to", Type::Line, "a URL, a mail address, file or syslog")
+                .secret(Secrecy::Password),
+            Param::may("as", Type::Line, "webhook, slack, teams, mail or lines; webhook"),
+            Param::may("what", Type::Dict, "lists of {kinds, outcomes, names, users}; no reads"),
+            Param::may("secret", Type::Line, "whsec_…: signs a webhook").secret(Secrecy::Password),
+            Param::may("authority", Type::Text, "who vouches for the URL, PEM; the system's"),
+        ],
+        examples: &[r#"{"name": "ops", "as": "lines", "to": "file"}"#],
+        state_check: |state, _, params| fields(state, params).map(drop),
+        ..entry::DECLARATION
+    },
+    run: |run| Box::pin(feed_set(run)),
+};
+
+/// What people may see of `to`, if `to` fits the form.
+fn receiver(form: Form, to: &str) -> Result<&str, &'static str> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._+-".contains(c);
+    match form {
+        Form::Lines => ["file", "syslog"].contains(&to).then_some(to).ok_or("give file or syslog"),
+        Form::Mail => (to.starts_with(char::is_alphanumeric) && to.chars().all(is_plain))
+            .then_some(to)
+            .ok_or("give one mail address"),
+        _ => {
+            let rest = to.strip_prefix("https://").or(to.strip_prefix("http://"));
+            let host = rest.and_then(|rest| rest.split(['/', '?', '#']).next()?.rsplit('@').next());
+            host.filter(|host| Address::parse(host).is_ok()).ok_or("give https://… or http://…")
+        }
+    }
+}
+
+/// Standard Webhooks has keys of 24 bytes or more, in base64.
+fn is_key(secret: &str) -> bool {
+    let key = secret.strip_prefix("whsec_").unwrap_or_default();
+    key.len() >= 32
+        && key.len().is_multiple_of(4)
+        && key.trim_end_matches('=').chars().all(|c| c.is_ascii_alphanumeric() || "+/".contains(c))
+}
+
+/// The open fields that the call sets.
+fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError> {
+    let (all, text) = (feeds(state), |key: &str| params.get(key).and_then(Value::as_str));
+    let old = all.get(entry::name(params)).map(|feed| feed.form);
+    let form = params
+        .get("as")
+        .map(Form::deserialize)
+        .transpose()
+        .map_err(|why| RpcError::invalid("as", why))?;
+    let form = form.or(old).unwrap_or_default();
+    let what = params
+        .get("what")
+        .map(What::deserialize)
+        .transpose()
+        .map_err(|why| RpcError::invalid("what", why))?;
+    let rules = [
+        (old.is_some() || all.len() < FEEDS_MAX, "name", "there are 32 feeds; remove one"),
+        (old == Some(form) || text("to").is_some(), "to", "say where the feed goes"),
+        (text("secret").is_none_or(is_key), "secret", "give whsec_ and 24 bytes or more in base64"),
+        (text("secret").is_none() || form == Form::Webhook, "secret", "only a webhook is signed"),
+        (
+            text("authority").is_none_or(|pem| pem.contains("BEGIN CERTIFICATE")),
+            "authority",
+            "give PEM",
+        ),
+        (
+            what.iter().flat_map(|what| &what.names).all(|job| crate::find_any(job).is_some()),
+            "what",
+            "`names` has no such job",
+        ),
+    ];
+    if let Some((_, field, why)) = rules.into_iter().find(|(holds, ..)| !holds) {
+        return Err(RpcError::invalid(field, why));
+    }
+    let shown = text("to")
+        .map(|to| receiver(form, to))
+        .transpose()
+        .map_err(|why| RpcError::invalid("to", why))?;
+    let after = old.is_none().then_some(state.chain.index);
+    let given = json!({"as": form, "receiver": shown, "what": params.get("what"), "authority": text("authority"), "after": after});
+    Ok(given
+        .as_object()
+        .cloned()
+        .into_iter()
+        .flatten()
+        .filter(|(_, value)| !value.is_null())
+        .collect())
+}
+
+async fn feed_set(run: Run) -> Result<Value, JobError> {
+    let at = path(&[SECTION, entry::name(run.params())]);
+    run.revision_at(&at);
+    for (key, value) in fields(&run.state(), run.params())? {
+        run.set(&at.child(&key), value)?;
+    }
+    for key in ["to", "secret"] {
+        run.param(key).map_or(Ok(()), |value| run.set_secret(&at.child(key), value))?;
+    }
+    Ok(Value::Null)
+}

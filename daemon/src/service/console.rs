@@ -1,0 +1,86 @@
+//! The daemon's side of the console: sessions, and downloads.
+
+use super::clients::{call_anywhere, log_in};
+use crate::auth::token;
+use crate::engine::codes::Grant;
+use crate::engine::{Engine, logins};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_proto::Params;
+use tiebeam_proto::xml::BASE64_KEY;
+use tiebeamd_front::seam::{Caller, Credentials, LoginError, Proof, Source, Standing, Via};
+use zeroize::Zeroizing;
+
+/// A download stands in this member's memory.
+const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
+
+/// The grant of a code whose maker is still logged in.
+fn redeem(engine: &Engine, code: &str) -> Option<Grant> {
+    let is_good = |caller: &Arc<Caller>| logins::standing(engine, caller) == Standing::Good;
+    engine.codes.redeem(code).filter(|grant| grant.call.caller.as_ref().is_some_and(is_good))
+}
+
+/// A token that counts only with `key`, and what the page has to know.
+pub async fn open_session(
+    engine: Arc<Engine>,
+    proof: Proof,
+    key: Zeroizing<String>,
+    source: Source,
+) -> Result<(Zeroizing<String>, Value), LoginError> {
+    let is_renewal = matches!(proof, Proof::Login(Credentials::Session { .. }));
+    let caller = match proof {
+        Proof::Login(credentials) => log_in(engine.clone(), credentials, source).await?,
+        Proof::Code(code) => {
+            let grant = redeem(&engine, &code).filter(|grant| grant.output.is_none());
+            grant.and_then(|grant| grant.call.caller).ok_or(LoginError::Wrong)?
+        }
+    };
+    let (state, now_us, idle_s) =
+        (engine.board.state(), engine.board.clock_us(), engine.settings.load().console.idle_s);
+    // No session outlives the login that it was made from.
+    let ends_us =
+        caller.expires_us.unwrap_or(u64::MAX).min(now_us + token::TTL_DEFAULT_S * 1_000_000);
+    let mut claims = token::Claims::new(&caller.user, caller.credential_revision, ends_us)
+        .map_err(|_| LoginError::NoMaster)?;
+    claims.bound = Some(token::Bound::new(&key, now_us + idle_s * 1_000_000));
+    // With one id, a logout also ends the tokens from before a renewal.
+    if let (true, Via::Bearer { token_id }) = (is_renewal, &caller.via) {
+        claims.id.clone_from(token_id);
+    }
+    let token = token::write(&engine.keys.cluster, &claims).map_err(|_| LoginError::NoMaster)?;
+    let members = state.members.keys().filter_map(|node| {
+        let entry = state.config.value(&State::node_path(*node))?;
+        Some((entry["name"].as_str()?.to_owned(), entry["address"].clone()))
+    });
+    let about = json!({
+        "user": caller.user,
+        "cancels_all": state.may_cancel_any(&caller.user),
+        "cluster": state.cluster.name,
+        "members": Value::from_iter(members),
+        "idle_s": idle_s,
+    });
+    Ok((Zeroizing::new(token.expose().clone()), about))
+}
+
+/// The output that a code stands for, read with the rights that its maker has now.
+pub async fn download(engine: Arc<Engine>, code: String) -> Result<Vec<u8>, String> {
+    let Some(Grant { call, output: Some((job, command)) }) = redeem(&engine, &code) else {
+        return Err("this link is used up or too old".to_owned());
+    };
+    let mut bytes = Vec::new();
+    while bytes.len() <= DOWNLOAD_BYTES_MAX {
+        let params = Params::Positional(vec![json!(job), json!(command), json!(bytes.len())]);
+        let answer = call_anywhere(&engine, call.clone(), "job_output", params)
+            .await
+            .map_err(|error| error.message)?;
+        let piece = answer["piece"][BASE64_KEY].as_str().unwrap_or_default();
+        STANDARD.decode_vec(piece, &mut bytes).map_err(|error| error.to_string())?;
+        if answer["next"].is_null() {
+            return Ok(bytes);
+        }
+    }
+    Err(format!("this is too long for a browser; use tiebeam file {job} --command {command}"))
+}

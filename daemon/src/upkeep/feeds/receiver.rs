@@ -1,0 +1,150 @@
+//! Handing one message to a feed's receiver. No error holds the address, which may be a secret.
+
+use super::message::Message;
+use crate::engine::Engine;
+use crate::home::clock::wall_now;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::hmac;
+use serde_json::{Value, json};
+use std::io;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+use tiebeam_core::feed::SECTION;
+use tiebeam_core::tree::sealed_text;
+use tiebeam_jobs::feed::{Feed, Form, feeds};
+use tiebeamd_probe::web;
+use tokio::io::AsyncWriteExt;
+use zeroize::Zeroizing;
+
+const ANSWER: Duration = Duration::from_secs(30);
+
+/// A feed with its secrets opened.
+pub struct Receiver {
+    /// The open fields.
+    pub feed: Feed,
+    to: Zeroizing<String>,
+    key: Option<hmac::Key>,
+    client: reqwest::Client,
+    file: PathBuf,
+}
+
+impl Receiver {
+    /// The receiver of a feed as the configuration has it now.
+    pub fn of(engine: &Engine, name: &str) -> Result<Receiver, String> {
+        let state = engine.board.state();
+        let feed = feeds(&state).remove(name).ok_or("there is no such feed any more")?;
+        let open = |field: &str| {
+            let sealed = state.config.at(&[SECTION, name, field])?.to_sealed_value();
+            let opened = engine.keys.cluster.open(sealed_text(&sealed)?).ok()?;
+            serde_json::from_slice::<String>(opened.expose()).ok().map(Zeroizing::new)
+        };
+        let lost = "`to` or `secret` cannot be read; give it again by feed_set";
+        let key = state.config.at(&[SECTION, name, "secret"]).map(|_| {
+            let bytes =
+                open("secret").and_then(|text| STANDARD.decode(text.strip_prefix("whsec_")?).ok());
+            bytes.map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &Zeroizing::new(bytes))).ok_or(lost)
+        });
+        let (to, key) = (open("to").ok_or(lost)?, key.transpose()?);
+        let client = web::client(&to, feed.authority.as_deref())?
+            .redirect(reqwest::redirect::Policy::none());
+        let file = engine.data.join(SECTION).join(format!("{name}.jsonl"));
+        Ok(Receiver { feed, to, key, client: client.build().map_err(web::failure)?, file })
+    }
+
+    /// Returns once the receiver has the message.
+    pub async fn send(&self, message: &Message) -> Result<(), String> {
+        let sent = async {
+            match self.feed.form {
+                Form::Webhook => self.post(message, json!(message)).await,
+                Form::Slack => self.post(message, slack(message)).await,
+                Form::Teams => self.post(message, teams(message)).await,
+                Form::Mail => {
+                    self.mail(message).await.map_err(|error| format!("sendmail: {error}"))
+                }
+                Form::Lines => {
+                    self.line(message).await.map_err(|error| format!("{}: {error}", *self.to))
+                }
+            }
+        };
+        tokio::time::timeout(ANSWER, sent)
+            .await
+            .map_err(|_| format!("no answer within {ANSWER:?}"))?
+    }
+
+    async fn post(&self, Message { id, .. }: &Message, body: Value) -> Result<(), String> {
+        let (body, now_s) = (body.to_string(), wall_now().0 / 1_000_000);
+        let mut request =
+            self.client.post(self.to.as_str()).header("content-type", "application/json");
+        request = request.header("webhook-id", id).header("webhook-timestamp", now_s);
+        if let Some(key) = &self.key {
+            let signature = hmac::sign(key, format!("{id}.{now_s}.{body}").as_bytes());
+            request =
+                request.header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
+        }
+        let status = request.body(body).send().await.map_err(web::failure)?.status();
+        status.is_success().then_some(()).ok_or_else(|| format!("the receiver answers {status}"))
+    }
+
+    async fn mail(&self, message: &Message) -> io::Result<()> {
+        let subject = message.title.replace(|c: char| !c.is_ascii(), "?");
+        let head = "Auto-Submitted: auto-generated\nMIME-Version: 1.0\n\
+                    Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit";
+        let text = format!(
+            "To: {}\nSubject: {subject}\n{head}\n\n{}\n{}\n",
+            *self.to,
+            message.text(),
+            message.url()
+        );
+        let path = std::env::var("PATH").map_or("/usr/sbin".to_owned(), |own| own + ":/usr/sbin");
+        let mut command = tokio::process::Command::new("sendmail");
+        command
+            .args(["-i", "--", &self.to])
+            .env_clear()
+            .envs(crate::engine::probe::environment())
+            .env("PATH", path);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
+        let written =
+            child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(text.as_bytes()).await;
+        let status = child.wait().await?;
+        if status.success() { written } else { Err(io::Error::other(status.to_string())) }
+    }
+
+    async fn line(&self, message: &Message) -> io::Result<()> {
+        let line = format!("{}\n", json!(message));
+        if *self.to == "syslog" {
+            // The facility daemon, and the level info.
+            let packet = format!("<30>tiebeam: {line}");
+            return tokio::net::UnixDatagram::unbound()?
+                .send_to(packet.as_bytes(), "/dev/log")
+                .await
+                .map(drop);
+        }
+        tokio::fs::create_dir_all(self.file.with_file_name("")).await?;
+        let mut file =
+            tokio::fs::File::options().create(true).append(true).open(&self.file).await?;
+        file.write_all(line.as_bytes()).await?;
+        file.flush().await.and(file.sync_data().await)
+    }
+}
+
+/// Users write reasons, and `<!channel>` in one would wake everybody.
+fn slack(message: &Message) -> Value {
+    let text = message.text().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    json!({"text": format!("{text}\n{}", message.url())})
+}
+
+/// An Adaptive Card. A run of text, unlike a block, is not read as Markdown.
+fn teams(message: &Message) -> Value {
+    let text = json!({"type": "TextRun", "text": message.text()});
+    let card = json!({
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        "body": [{"type": "RichTextBlock", "inlines": [text]}],
+        "actions": [{"type": "Action.OpenUrl", "title": "Open", "url": message.url()}],
+    });
+    let kind = "application/vnd.microsoft.card.adaptive";
+    json!({"type": "message", "attachments": [{"contentType": kind, "content": card}]})
+}

@@ -1,0 +1,43 @@
+#!/usr/bin/env python3
+"""Prints the licence texts of everything that is linked into one program, each text once."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+NOTICE = re.compile(r"(un)?licen[cs]e|copying|copyright|notice", re.IGNORECASE)
+
+
+def cargo(*arguments: str) -> str:
+    return subprocess.check_output(["cargo", *arguments, "--locked"], text=True)
+
+
+def notices(folder: Path) -> list[Path]:
+    """Crates that bundle C keep its licence further down."""
+    found = (path for path in folder.rglob("*") if NOTICE.match(path.name))
+    return sorted(path for path in found if path.is_file() and path.suffix != ".rs")
+
+
+def main(program: str) -> None:
+    tree = cargo("tree", "-p", program, "--edges=normal,no-proc-macro", "--prefix=none")
+    linked = {" ".join(line.split()[:2]) for line in tree.splitlines()}
+    metadata = json.loads(cargo("metadata", "--format-version=1", "--filter-platform=host-tuple"))
+    texts = {Path("LICENSE").read_text(): ["Tiebeam"]}
+    if program == "tiebeamd":
+        texts[Path("daemon/front/console/lib/LICENSE").read_text()] = ["lit-html"]
+    for crate in sorted(metadata["packages"], key=lambda one: (one["name"], one["version"])):
+        name = f"{crate['name']} v{crate['version']}"
+        if name in linked and crate["source"]:
+            print(f"{name}: {crate['license']}")
+            for path in notices(Path(crate["manifest_path"]).parent):
+                texts.setdefault(path.read_text("utf-8", "replace"), []).append(name)
+    for text, names in texts.items():
+        print(f"\n{'=' * 79}\n{', '.join(dict.fromkeys(names))}\n\n{text}")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

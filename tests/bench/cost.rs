@@ -1,0 +1,49 @@
+//! CPU time per job of two builds that take turns. A machine's speed drifts by more than the builds
+//! differ, so only the ratio within each pair counts.
+
+use crate::client::Connector;
+use crate::load::{self, Load};
+use crate::node::Subject;
+use std::time::Duration;
+
+/// A node has caught up once it uses less than a twentieth of this time.
+const QUIET: Duration = Duration::from_millis(200);
+
+/// The node's CPU time when history and job files are written too.
+async fn settled_cpu(subject: &Subject) -> Duration {
+    loop {
+        let before = subject.cpu();
+        tokio::time::sleep(QUIET).await;
+        if subject.cpu() - before < QUIET / 20 {
+            return subject.cpu();
+        }
+    }
+}
+
+/// Microseconds of CPU time for each job of one turn.
+pub async fn turn(
+    subject: &Subject,
+    connector: &Connector,
+    loads: &[String],
+    clients: usize,
+    each: Duration,
+) -> f64 {
+    let (before, mut jobs) = (settled_cpu(subject).await, 0.0);
+    for name in loads {
+        let outcome = load::run(connector, Load::parse(name), clients, each).await;
+        assert_eq!(outcome.errors, 0, "{name} had errors");
+        jobs += outcome.per_second * each.as_secs_f64();
+    }
+    (settled_cpu(subject).await - before).as_secs_f64() * 1e6 / jobs
+}
+
+/// Prints the median and the quartiles.
+pub fn print(label: &str, values: impl Iterator<Item = f64>) {
+    let mut values = Vec::from_iter(values);
+    values.sort_by(f64::total_cmp);
+    let at = |quarter: usize| {
+        let place = quarter * (values.len() - 1);
+        values[place / 4].midpoint(values[place.div_ceil(4)])
+    };
+    println!("{label:<24} median {:>8.3}, quartiles {:.3} to {:.3}", at(2), at(1), at(3));
+}
