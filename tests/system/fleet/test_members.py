@@ -26,7 +26,7 @@ def suspended(cluster):
 
 
 def online(cluster):
-    return [int(node_id) for node_id in cluster.output("node_state")["online"]]
+    return [int(key) for key, state in cluster.output("node_state").items() if state == "online"]
 
 
 def followers(cluster):

@@ -81,7 +81,7 @@ class Fleet:
             wait_for(f"{name} is released", lambda name=name: not self.site.held(name), pause=0.3)
 
     def problems(self):
-        return str(self.cluster.output("cluster_info")["problems"])
+        return str(self.cluster.output("cluster_info")["health"]["problems"])
 
     def close(self):
         """Keeps a test that has failed from blocking the next one's update."""
