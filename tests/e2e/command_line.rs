@@ -74,7 +74,7 @@ fn exit_statuses_are_those_of_the_table() {
     ends(&shell, &["exec", "user_delete", "username:", "x", "extra:", "1"], 2);
     ends(&shell, &["exec", "no_such_job"], 2);
     ends(&shell, &["no_such_command"], 2);
-    ends(&shell, &["exec", "db_list", "--not-before", "2030-01-01T00:00:00Z"], 2);
+    ends(&shell, &["exec", "db_list", "--not-before", "tomorrow"], 2);
     let dave = Shell { user: "dave", password_file: daves, ..Shell::new(&node) };
     ends(&dave, &["exec", "user_delete", "username:", "admin"], 3);
     let stranger = Shell { password_file: wrong, ..Shell::new(&node) };

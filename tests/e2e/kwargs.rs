@@ -181,11 +181,7 @@ fn a_reason_is_kept_word_for_word() {
 #[test]
 fn what_comes_later_is_refused_by_name() {
     let node = TestNode::start(Options::default());
-    for (key, value) in [
-        ("not_before", json!("2030-01-01T00:00:00Z")),
-        ("confirm_within_s", json!(60)),
-        ("plan", json!("token")),
-    ] {
+    for (key, value) in [("confirm_within_s", json!(60)), ("plan", json!("token"))] {
         let error = exec(&node, "db_list", json!({key: value})).expect_err("later");
         assert_eq!(error["code"], -32002, "{key}: {error}");
         assert_eq!(error["data"]["field"], key);

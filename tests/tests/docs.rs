@@ -15,7 +15,10 @@ const OPERATING: &str = "daemon/docs/operating.md";
 const API: &str = "daemon/docs/api.md";
 const MONITORING: &str = "daemon/docs/monitoring.md";
 /// The documents, from the root.
-const DOCUMENTS: [&str; 16] = [
+const DOCUMENTS: [&str; 19] = [
+    "daemon/docs/console.md",
+    "daemon/docs/feeds.md",
+    "daemon/docs/firmware.md",
     "daemon/docs/acts.md",
     "daemon/docs/devices.md",
     "README.md",

@@ -274,8 +274,10 @@ fn every_job_is_registered_and_lies_in_the_folder_of_its_group() {
     });
     let misplaced = jobs.filter(|file| {
         let group = file.path.rsplit('/').nth(1).unwrap_or_default();
-        !registry.contains(&format!("{group}::{}::JOB", file.stem()))
-            || !file.text.contains(&format!("group: \"{group}\""))
+        tiebeam_jobs::find_any(file.stem()).map_or_else(
+            || !registry.contains(&format!("{group}::{}::JOB", file.stem())),
+            |job| job.declaration.group != group,
+        )
     });
     assert_none("jobs that are not registered", misplaced.map(|file| file.path).collect());
 }

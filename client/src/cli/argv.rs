@@ -88,8 +88,7 @@ fn split(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<Strin
         let is_json = word == "-j" || word == "--json";
         let is_value = is_within_value(&inline)
             || inline.last().is_some_and(|last| is_key_word(last)) && !is_json
-// Before there was such an option, `-o` behind parameters went on with the last value.
-|| word.starts_with("-o") && inline.iter().any(|word| word.contains(':')) && !rest.as_slice().first().is_some_and(|next| word == "-o" && Format::from_str(next, false).is_ok());
+            || continues_value(&word, &inline, rest.as_slice());
         if is_value || !word.starts_with('-') {
             inline.push(word);
             continue;
@@ -133,6 +132,13 @@ fn option(word: &str, known: &[&clap::Command]) -> Option<Takes> {
     }
     let argument = arguments().find(|argument| argument.get_short() == Some(letter))?;
     Some(takes(argument, !letters.as_str().is_empty()))
+}
+
+/// Scripts have `-o` among the words of a value, so there it is an option only before a format.
+fn continues_value(word: &str, inline: &[String], rest: &[String]) -> bool {
+    let has_pairs = inline.iter().any(|word| is_key_word(word) || word.contains(": "));
+    let has_format = rest.first().is_some_and(|next| Format::from_str(next, false).is_ok());
+    word.starts_with("-o") && has_pairs && !(word == "-o" && has_format)
 }
 
 #[cfg(test)]

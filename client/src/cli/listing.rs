@@ -17,6 +17,7 @@ const CELL_CHARS_MAX: usize = 200;
 pub enum Format {
     Table,
     Yaml,
+    Json,
     Csv,
     Name,
 }
@@ -113,7 +114,7 @@ pub fn render(output: &Value, format: Option<Format>, screen: &Screen) -> Option
         format.or(screen.terminal.then_some(Format::Table)).filter(|_| !screen.json)?;
     let listing = Listing::of(output).filter(|listing| format.is_some() || listing.reads_well())?;
     match format_or_usual {
-        Format::Yaml => None,
+        Format::Yaml | Format::Json => None,
         Format::Table => Some(listing.table(screen)),
         Format::Csv => Some(screen.text(&listing.csv()).into_owned()),
         Format::Name => Some(

@@ -79,7 +79,13 @@ pub fn main() -> ExitCode {
         }
     };
     let options = options::Options::of(&matches);
-    let json = options.json;
+    let json = options.json || options.output == Some(listing::Format::Json);
+    if options.output.is_some()
+        && !json
+        && !matches!(matches.subcommand_name(), Some("exec" | "result" | "follow"))
+    {
+        return report(&Failure::usage("--output is for exec, result and follow"), false);
+    }
     let mut session = Session::new(options, Screen::of_stdout(json));
     match table::run(&matches, &mut session) {
         Ok(exit) => {

@@ -457,7 +457,7 @@ mod tests {
     #[test]
     fn kwargs_are_read_or_refused_by_name() {
         assert_eq!(Kwargs::read(&Value::Null).unwrap(), Kwargs::default());
-        let later = Kwargs::read(&json!({"not_before": "2027-01-01T00:00:00Z"})).unwrap_err();
+        let later = Kwargs::read(&json!({"confirm_within_s": 60})).unwrap_err();
         assert_eq!(later.hint.as_deref(), Some("not in this version"));
         assert!(Kwargs::read(&json!({"username": "a"})).is_err());
         assert_eq!(Kwargs::read(&json!([])).unwrap(), Kwargs::default(), "PHP's empty map");

@@ -180,7 +180,7 @@ pub struct System {
     pub health: Option<String>,
     /// The reset types that the BMC lists; only in a discovery.
     pub reset_types: Vec<String>,
-    /// The step of the self-test that the machine is in; only for [`Question::Machine`].
+    /// The step of the self-test that the machine is in; only in a look for an act.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starting: Option<String>,
     /// The task in which the BMC writes firmware; only for [`Question::Machine`].

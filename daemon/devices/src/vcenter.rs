@@ -35,7 +35,7 @@ pub struct Host {
     pub guests: Vec<String>,
     /// The task that moves the host into maintenance mode.
     pub entering: Option<String>,
-    /// Why the newest such task failed.
+    /// Why the newest task into that mode, or out of it, failed.
     pub failure: Option<String>,
 }
 

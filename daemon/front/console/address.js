@@ -2,11 +2,15 @@
 
 export const ROOT = "/console/";
 
-/** @typedef {{rest: string, query: Record<string, string>, draw: () => void, refresh: () => void}} Place */
+/**
+ * @typedef {{rest: string, query: Record<string, string>, draw: () => void, refresh: () => void}}
+ *   Place
+ */
 /**
  * `load` returns the milliseconds after which it wants to run again. News make it run earlier,
  * unless the page `ignoresNews`.
- * @typedef {{title: string, load: () => Promise<number>, view: () => unknown, ignoresNews?: boolean}} Page
+ * @typedef {{title: string, load: () => Promise<number>, view: () => unknown, ignoresNews?:
+ *   boolean}} Page
  */
 
 /** @param {string} path @param {Record<string, unknown>} [query] */

@@ -3,7 +3,10 @@
 
 import { html, render } from "./lib/lit-html.js";
 
-/** @typedef {{user: string, cluster: string, members: Record<string, string>, idle_s: number, cancels_all: boolean, renewed: number}} Session */
+/**
+ * @typedef {{user: string, cluster: string, members: Record<string, string>, idle_s: number,
+ *   cancels_all: boolean, renewed: number}} Session
+ */
 
 /** The longest look at devices takes a minute. */
 const ANSWER_MS = 70_000;
@@ -13,6 +16,8 @@ const waiting = [];
 /** @type {Session | undefined} */
 let shown;
 let isRenewing = false;
+/** A logout ends this tab's calls, which would be refused or make a new key. */
+const leaving = new AbortController();
 
 /** @returns {Session | null} */
 const stored = () => JSON.parse(localStorage.getItem("session") ?? "null");
@@ -22,6 +27,10 @@ export const session = () => shown;
 
 /** @param {string} path @param {object} body @param {RequestInit} [options] */
 export async function post(path, body, options = {}) {
+  /** @type {Promise<Response>} */
+  const never = new Promise(() => {});
+  const isLeft = () => path === "rpc" && leaving.signal.aborted;
+  if (isLeft()) return never;
   const key = localStorage.getItem("key") ?? crypto.randomUUID();
   localStorage.setItem("key", key);
   const before = stored()?.renewed;
@@ -31,9 +40,10 @@ export async function post(path, body, options = {}) {
     body: JSON.stringify(body),
     signal: AbortSignal.any([
       AbortSignal.timeout(ANSWER_MS),
+      ...(path === "rpc" ? [leaving.signal] : []),
       ...(options.signal ? [options.signal] : []),
     ]),
-  }).catch(() => Promise.reject(new Error("This member does not answer.")));
+  }).catch(() => (isLeft() ? never : Promise.reject(new Error("This member does not answer."))));
   // A late refusal of the old token must not end a newer session.
   if (answer.status === 401 && stored()?.renewed === before) {
     localStorage.removeItem("session");
@@ -130,6 +140,7 @@ async function renew() {
 
 /** Without the key the cookie is worthless, also where the member could not end the token. */
 export async function logOut() {
+  leaving.abort();
   isRenewing = true;
   await post("session", {}, { method: "DELETE" }).catch(() => {});
   localStorage.clear();

@@ -10,6 +10,8 @@ use tokio::sync::mpsc;
 
 /// A thousand handshakes and logins must not slow the daemon's other calls down.
 const NICENESS: i32 = 10;
+/// Time for the looks under way when the daemon has gone: they have sessions to delete.
+const LAST_LOOKS: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Answers requests until the daemon closes the input.
 pub async fn serve() -> ExitCode {
@@ -20,13 +22,17 @@ pub async fn serve() -> ExitCode {
     std::thread::spawn(move || {
         std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| read.blocking_send(line))
     });
+    let mut looks = tokio::task::JoinSet::new();
     while let Some(line) = lines.recv().await {
-        tokio::spawn(async move {
+        while looks.try_join_next().is_some() {}
+        looks.spawn(async move {
             let answer = format!("{}\n", json!(answer(&line).await));
             // If the daemon has gone, the input ends next.
             let _ = std::io::stdout().write_all(answer.as_bytes());
         });
     }
+    let _ = tokio::time::timeout(LAST_LOOKS, async { while looks.join_next().await.is_some() {} })
+        .await;
     ExitCode::SUCCESS
 }
 

@@ -101,7 +101,7 @@ impl Filter {
         }
     }
 
-    /// Whether the filter names no jobs, or one of these. With `parts`, only this looks at the names.
+    /// Whether the filter names no jobs, or one of these. With `parts`, only this checks names.
     pub fn names_any(&self, jobs: &[String]) -> bool {
         match &self.jobs {
             Jobs::Named(ids) => jobs.iter().any(|job| ids.contains(job)),

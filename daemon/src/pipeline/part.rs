@@ -106,7 +106,7 @@ async fn start(engine: &Arc<Engine>, sequence: u64, part: Part) -> Result<String
     let kwargs = Kwargs {
         params: part.params,
         request_id: Some(format!("{}/{}", whole.job, part.key)),
-        reason: Some(whole.reason.as_ref().map_or(of.clone(), |why| format!("{why} ({of})"))),
+        reason: Some(own_reason(&whole).map_or(of.clone(), |why| format!("{why} ({of})"))),
         deadline_s: Some(part.deadline_s),
         ..Kwargs::default()
     };
@@ -141,4 +141,11 @@ pub(super) fn is_passing(error: &RpcError) -> bool {
 /// Why no further part is to be started, if there is a reason.
 fn reason_to_stop(engine: &Engine, sequence: u64) -> Option<JobError> {
     JobError::to_stop(engine.board.state().jobs.get(&sequence)?, engine.board.clock_us())
+}
+
+/// The caller's words in a job's reason, without the mark of a part.
+fn own_reason(job: &JobRecord) -> Option<&str> {
+    let reason = job.reason.as_deref()?;
+    job.part_of()
+        .map_or(Some(reason), |(whole, _)| reason.strip_suffix(&format!(" (part of {whole})")))
 }

@@ -117,11 +117,7 @@ async fn serve(
     // Who sees that this node is ready may send one at once.
     let signals = Signals::follow()?;
     let settings = engine.settings.load_full();
-    if let Some(address) = settings.images.listen {
-        let listener =
-            TcpListener::bind(address).await.map_err(|error| NodeError::Listen(address, error))?;
-        tokio::spawn(crate::service::images::serve(engine.clone(), listener));
-    }
+    serve_images(&engine).await?;
     let listening = listen(&engine.data, &settings, &engine.tls, &front).await?;
     tell_of_the_start(&engine);
     spawn_tasks(&engine, &parts.raft);
@@ -459,6 +455,14 @@ pub fn is_ready(socket: &Path) -> bool {
     stream.write_all(request).is_ok()
         && stream.read_to_string(&mut answer).is_ok()
         && answer.starts_with("HTTP/1.1 200")
+}
+
+async fn serve_images(engine: &Arc<Engine>) -> Result<(), NodeError> {
+    let Some(address) = engine.settings.load().images.listen else { return Ok(()) };
+    let bound = TcpListener::bind(address).await;
+    let listener = bound.map_err(|error| NodeError::Listen(address, error))?;
+    tokio::spawn(crate::service::images::serve(engine.clone(), listener));
+    Ok(())
 }
 
 #[cfg(test)]

@@ -67,7 +67,8 @@ impl Met {
 /// A method, its rule, and arguments that hurt nobody; `JOB` stands for a job of `admin`.
 type Row = (&'static str, Rule, fn(&str) -> Value);
 
-const METHODS: [Row; 26] = [
+const METHODS: [Row; 27] = [
+    ("console_code", Rule::LoggedIn, |_| json!([])),
     ("events", Rule::LoggedIn, |_| json!(["s0", 0])),
     ("job_cancel", Rule::CancelsJob, |job| json!([job])),
     ("job_desc", Rule::LoggedIn, |_| json!(["node_list"])),
@@ -107,7 +108,7 @@ enum Who {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, Who); 76] = [
+const JOBS: [(&str, Who); 98] = [
     ("cert_info", Who::Administrators),
     ("cert_update", Who::Administrators),
     ("clock_accept", Who::Administrators),
@@ -137,11 +138,25 @@ const JOBS: [(&str, Who); 76] = [
     ("device_reboot", Who::Administrators),
     ("device_release", Who::Administrators),
     ("device_remove", Who::Administrators),
+    ("device_return", Who::Administrators),
     ("device_run", Who::Administrators),
     ("device_set", Who::Administrators),
     ("device_status", Who::OrMonitors),
     ("device_trust", Who::Administrators),
     ("device_undefine", Who::Administrators),
+    ("feed_list", Who::Administrators),
+    ("feed_remove", Who::Administrators),
+    ("feed_set", Who::Administrators),
+    ("feed_test", Who::Administrators),
+    ("firmware_flash", Who::Administrators),
+    ("firmware_full_update", Who::Administrators),
+    ("firmware_image_delete", Who::Administrators),
+    ("firmware_image_load", Who::Administrators),
+    ("firmware_image_set", Who::Administrators),
+    ("firmware_snapshot_create", Who::Administrators),
+    ("firmware_snapshot_delete", Who::Administrators),
+    ("firmware_status", Who::OrMonitors),
+    ("firmware_update", Who::Administrators),
     ("general_settings", Who::Administrators),
     ("group_create", Who::Administrators),
     ("group_delete", Who::Administrators),
@@ -161,6 +176,7 @@ const JOBS: [(&str, Who); 76] = [
     ("node_modify", Who::Administrators),
     ("node_promote", Who::Administrators),
     ("node_remove", Who::Administrators),
+    ("node_restart", Who::Administrators),
     ("node_resume", Who::Administrators),
     ("node_state", Who::Everybody),
     ("node_suspend", Who::Administrators),
@@ -170,6 +186,10 @@ const JOBS: [(&str, Who); 76] = [
     ("permit_issue", Who::Administrators),
     ("permit_list", Who::Everybody),
     ("permit_revoke", Who::Administrators),
+    ("remote_volume_add", Who::Administrators),
+    ("remote_volume_info", Who::Administrators),
+    ("remote_volume_list", Who::Administrators),
+    ("remote_volume_remove", Who::Administrators),
     ("right_check", Who::Everybody),
     ("service_list", Who::Administrators),
     ("service_restart", Who::Administrators),
@@ -183,6 +203,9 @@ const JOBS: [(&str, Who); 76] = [
     ("user_list", Who::Administrators),
     ("user_modify", Who::Administrators),
     ("user_passwd", Who::OrSelf("username")),
+    ("vcenter_remove", Who::Administrators),
+    ("vcenter_set", Who::Administrators),
+    ("vcenter_sync", Who::Administrators),
     ("what_happened", Who::Everybody),
 ];
 

@@ -26,11 +26,22 @@ def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
     file = (home / "clusters" / cluster if cluster else home) / "client.yaml"
     kept = _read(file.read_text(encoding="utf-8-sig")) if file.exists() else {}
     if kept.get("url"):
-        return _arguments(kept), None
+        return _arguments(_overridden(kept, environ)), None
+    if cluster:
+        raise ValueError(f"there is no login for the cluster {cluster}")
     socket = environ.get("TIEBEAM_SOCKET") or SOCKET
-    if cluster or not Path(socket).exists():
+    if not Path(socket).exists():
         raise ValueError("no cluster is named: give `urls`, set TIEBEAM_URL, or run tiebeam login")
     return {"urls": "https://localhost", "learn": False}, socket
+
+
+def _overridden(kept: dict[str, list[str]], environ: Mapping[str, str]) -> dict[str, list[str]]:
+    """Variables outweigh the kept login, whose secrets are never sent for another user."""
+    names = {key: f"TIEBEAM_{key.upper()}" for key in ("ca", "user", "password_file")}
+    given = {key: [environ[name]] for key, name in names.items() if environ.get(name)}
+    if "password_file" in given or given.get("user", kept.get("user")) != kept.get("user"):
+        kept = {key: kept[key] for key in ("url", "members", "ca", "user") if key in kept}
+    return {**kept, **given}
 
 
 def _arguments(kept: Mapping[str, list[str]]) -> dict[str, Any]:

@@ -205,7 +205,7 @@ impl Image {
     pub fn is_twin(&self, other: &Image) -> bool {
         let meet = |a: &[String], b: &[String]| b.iter().any(|text| is_matched(a, text));
         let (own, their) = (&self.fits, &other.fits);
-        // Builds often differ behind the number, so only an order that somebody gave proves equality.
+        // Builds often differ behind the number, so only a given order proves equality.
         let is_release = self.version == other.version
             || self.order.as_ref().or(other.order.as_ref()).is_some()
                 && self.order() == other.order();

@@ -213,7 +213,11 @@ mod tests {
             ("Completed", "Critical", "", Phase::Failed),
             ("Exception", "OK", "", Phase::Failed),
         ] {
-            let task = json!({"TaskState": state, "TaskStatus": status, "Messages": [{"Message": message}]});
+            let task = json!({
+                "TaskState": state,
+                "TaskStatus": status,
+                "Messages": [{"Message": message}],
+            });
             assert_eq!(Task::of("/1", &task).unwrap().phase, phase, "{state} {message}");
         }
     }

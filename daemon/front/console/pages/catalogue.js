@@ -59,7 +59,9 @@ export function catalogue({ draw }) {
         </div>
         ${all.length && !found.length ? html`<p class="dim">No job fits.</p>` : null}
         <div class="columns">
-          ${groups.map((group) => card(group, found.filter((job) => job.group === group).map(line)))}
+          ${groups.map((group) =>
+            card(group, found.filter((job) => job.group === group).map(line)),
+          )}
         </div>`;
     },
   };

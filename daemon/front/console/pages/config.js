@@ -42,7 +42,12 @@ function newest(blame) {
   return found;
 }
 
-/** @param {string} path @param {unknown} value @param {Record<string, any>} blame @param {string} whyNotSet */
+/**
+ * @param {string} path
+ * @param {unknown} value
+ * @param {Record<string, any>} blame
+ * @param {string} whyNotSet
+ */
 function values(path, value, blame, whyNotSet) {
   const [top, by] = [{ path, name: "", value }, newest(blame)];
   const leaves = value === undefined || JSON.stringify(value) === "{}" ? [] : unfold(top, Infinity);
@@ -83,7 +88,11 @@ function changes(path, log, whyNotBack) {
       ? html`<small>current</small>`
       : html`<div class="row">
           <a class="button" href=${address(`config/${path}`, { from: revision })}>Compare</a>
-          ${ROLLED_BACK.test(path) ? action("Roll back to this", "config_rollback", { revision, path }, whyNotBack) : null}
+          ${
+            ROLLED_BACK.test(path)
+              ? action("Roll back to this", "config_rollback", { revision, path }, whyNotBack)
+              : null
+          }
         </div>`;
   return table([...LOG, { head: ACTIONS, cell: buttons }], log, "No change is known.");
 }
@@ -128,12 +137,30 @@ export function config({ rest: path, query }) {
       ]);
       const below = !path || isMap(value) ? `${path || "app"}/` : path;
       content = html`<div class="row">
-          ${!path || covers("app", path) ? action("Set a value", "config_set", { path: below }, set) : html`<small>This section is changed by <a href=${address("start")}>its own jobs</a>.</small>`}
-          ${path.startsWith("app/") && value !== undefined ? action("Delete", "config_delete", { path }, set) : null}
+          ${
+            !path || covers("app", path)
+              ? action("Set a value", "config_set", { path: below }, set)
+              : html`<small
+                  >This section is changed by <a href=${address("start")}>its own jobs</a>.</small
+                >`
+          }
+          ${
+            path.startsWith("app/") && value !== undefined
+              ? action("Delete", "config_delete", { path }, set)
+              : null
+          }
         </div>
         ${query.from && (await comparison(path, query))}
         ${card("Values", values(path, value, blame ?? {}, set))}
-        ${card("Changes", [filter(`config/${path}`, query, { from: "revision", to: "newest" }, "Show the difference"), changes(path, log, back)])}`;
+        ${card("Changes", [
+          filter(
+            `config/${path}`,
+            query,
+            { from: "revision", to: "newest" },
+            "Show the difference",
+          ),
+          changes(path, log, back),
+        ])}`;
       revision = log[0]?.revision;
       return 20_000;
     },

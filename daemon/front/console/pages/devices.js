@@ -22,7 +22,11 @@ function sorted(rows, sort) {
 /** @param {any} row */
 const advised = (row) => /^device_\w+/.exec(row.advice ?? "")?.[0];
 
-/** Why a row is not well, and what to do. @param {any} row @param {Map<unknown, string>} refusals */
+/**
+ * Why a row is not well, and what to do.
+ * @param {any} row
+ * @param {Map<unknown, string>} refusals
+ */
 function reason(row, refusals) {
   const { job, params } = row["advice.call"] ?? {};
   const button =
@@ -76,7 +80,9 @@ export function devices(place) {
       "reason",
     ];
     return html`<div class="row">
-        ${Object.entries(status.counts).map(([state, count]) => html`<span>${count} ${word(state)}</span>`)}
+        ${Object.entries(status.counts).map(
+          ([state, count]) => html`<span>${count} ${word(state)}</span>`,
+        )}
       </div>
       ${card(
         "",
@@ -95,7 +101,11 @@ export function devices(place) {
     ignoresNews: true,
     view: () =>
       html`<h1>Devices</h1>
-        ${filter("devices", query, { devices: "all", groups: "any", checks: "all" })}${status && rows()}`,
+        ${filter("devices", query, {
+          devices: "all",
+          groups: "any",
+          checks: "all",
+        })}${status && rows()}`,
     async load() {
       status = await readOrRefuse("device_status", { devices: chosen, checks: query.checks });
       for (const job of new Set(["device_set", ...status.rows.map(advised).filter(Boolean)]))

@@ -51,9 +51,15 @@ const commandCard = (command, output) =>
       ${word(command.result === "open" ? "running" : command.result)}`,
     html`${output.element}
       <p>
-        ${command.output_bytes ? html`<button @click=${() => output.save().catch(alert)}>Save</button>` : null}
+        ${
+          command.output_bytes
+            ? html`<button @click=${() => output.save().catch(alert)}>Save</button>`
+            : null
+        }
         <small>
-          ${command.result === "open" ? null : `${command.output_bytes.toLocaleString("en")} bytes.`}
+          ${
+            command.result === "open" ? null : `${command.output_bytes.toLocaleString("en")} bytes.`
+          }
           ${command.status === undefined ? null : `Exit status ${command.status}.`}
           ${command.evidence}
         </small>
@@ -66,7 +72,8 @@ function outcome(info, result) {
   // The cards of the change and of the commands say the same.
   const isRepeated =
     JSON.stringify(result.result_output) === JSON.stringify(changes) ||
-    (info.name === "command_run" && info.outcome === "ok");
+    (info.name === "command_run" &&
+      Object.keys(result.result_output ?? {}).length === info.commands?.length);
   return [
     info.outcome && info.outcome !== "ok"
       ? notice("bad", result.result_desc ?? info.outcome)
@@ -161,7 +168,9 @@ export function job({ rest: id, draw, refresh }) {
               ])
             : null
         }
-        ${commands.map((command) => commandCard(command, (outputs[command.name] ??= new Output(id, command.name))))}
+        ${commands.map((command) =>
+          commandCard(command, (outputs[command.name] ??= new Output(id, command.name))),
+        )}
         ${evidence(info)}`;
       draw();
       // Every read ends before the next load, or two would ask for the same bytes.

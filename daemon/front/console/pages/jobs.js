@@ -17,7 +17,12 @@ export function jobs({ query, refresh }) {
     title: "Jobs",
     view: () =>
       html`<h1>Jobs</h1>
-        ${filter("jobs", query, { name: "any", user: "any", outcome: "any", device: "any" })}${content}`,
+        ${filter("jobs", query, {
+          name: "any",
+          user: "any",
+          outcome: "any",
+          device: "any",
+        })}${content}`,
     async load() {
       await pages.load();
       content = card("", [

@@ -49,6 +49,7 @@ const planTable = (all, why) =>
   table(
     [
       { head: "Plan", cell: (one) => jobLink(one.job) },
+      { head: "For", cell: ({ parameters }) => String(parameters.devices ?? parameters.snapshot) },
       { head: "Summary", cell: (one) => one.result.result_output.summary },
       { head: "By", cell: (one) => one.user, wide: true },
       { head: zoned("Made"), cell: (one) => time(one.stages.finished), wide: true },

@@ -116,7 +116,10 @@ class Form {
     const base_revision = isBound ? this.preview?.result_plan?.base_revision : undefined;
     go(
       address(
-        `jobs/${await call("job_start", [this.title, { ...kwargs, base_revision, request_id: this.requestId }])}`,
+        `jobs/${await call("job_start", [
+          this.title,
+          { ...kwargs, base_revision, request_id: this.requestId },
+        ])}`,
       ),
     );
   }
@@ -154,6 +157,7 @@ class Form {
       </div>
       <details class="field" ?open=${rest.includes(wrong)}>
         <summary>More</summary>
+        <p class="dim">${prose(this.job.description)}</p>
         ${rest.map(one)}
         <div class="field">
           <label for="time">${zoned("Not before")}</label
@@ -191,10 +195,14 @@ class Form {
         @submit=${(/** @type {SubmitEvent} */ event) => this.submit(event)}
       >
         <h2>${prose(this.job.summary)}</h2>
-        <p class="field dim">${prose(this.job.description)}</p>
+
         ${this.fields()}
         <div class="row">
-          ${this.whyNot ? forbidden(label, this.whyNot) : html`<button class=${this.preview ? "" : "primary"}>${label}</button>`}
+          ${
+            this.whyNot
+              ? forbidden(label, this.whyNot)
+              : html`<button class=${this.preview ? "" : "primary"}>${label}</button>`
+          }
           <small role="status">${this.isBusy ? "Working …" : null}</small>
         </div>
       </form>

@@ -5,7 +5,10 @@ import { html, nothing } from "../lib/lit-html.js";
 import { fromTyped, isMap, toTyped } from "./json.js";
 import { prose } from "./widgets.js";
 
-/** The section of the configuration that has the names for a parameter. @type {Record<string, string>} */
+/**
+ * The section of the configuration that has the names for a parameter.
+ * @type {Record<string, string>}
+ */
 const SECTIONS = {
   username: "users",
   group: "groups",
@@ -44,7 +47,11 @@ export function valueOf(name, schema, text) {
   return value;
 }
 
-/** What to type for each parameter. A record has only a mark of a secret. @param {Record<string, any>} params @param {any} [schemas] */
+/**
+ * What to type for each parameter. A record has only a mark of a secret.
+ * @param {Record<string, any>} params
+ * @param {any} [schemas]
+ */
 export function typed(params, schemas = {}) {
   const open = Object.entries(params).filter(
     ([, value]) => !(isMap(value) && Object.keys(value).join() === "secret"),
@@ -55,8 +62,10 @@ export function typed(params, schemas = {}) {
 }
 
 /**
- * A secret is never taken from the address. A password field has no lines, so a key comes as a file.
- * @param {{name: string, schema: any, text?: string, isRequired: boolean, isWrong: boolean, names?: string[]}} about
+ * A secret is never taken from the address. A password field has no lines, so a key comes as a
+ *   file.
+ * @param {{name: string, schema: any, text?: string, isRequired: boolean, isWrong: boolean,
+ *   names?: string[]}} about
  */
 export function field({ name, schema, text = "", isRequired, isWrong, names = [] }) {
   const [id, help] = [`field-${name}`, `help-${name}`];
@@ -66,7 +75,9 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
   let control;
   if (schema.type === "boolean") {
     control = html`<select id=${id} name=${name} aria-describedby=${help}>
-      ${["", "true", "false"].map((one) => html`<option value=${one} ?selected=${one === text}>${one || "default"}</option>`)}
+      ${["", "true", "false"].map(
+        (one) => html`<option value=${one} ?selected=${one === text}>${one || "default"}</option>`,
+      )}
     </select>`;
   } else if (hasLines && !schema.writeOnly) {
     control = html`<textarea
@@ -93,7 +104,11 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
       <datalist id="names-${name}">
         ${names.map((one) => html`<option value=${one}></option>`)}
       </datalist>
-      ${schema.contentMediaType ? html`<input type="file" name=${name} aria-label="A file as ${name}" />` : null}`;
+      ${
+        schema.contentMediaType
+          ? html`<input type="file" name=${name} aria-label="A file as ${name}" />`
+          : null
+      }`;
   }
   const form =
     schema.type === "object" ? " (JSON)" : schema.items && hasLines ? " (one in each line)" : "";

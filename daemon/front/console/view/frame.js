@@ -29,7 +29,10 @@ function cutOff(error, loaded) {
   </div>`;
 }
 
-/** @param {{section: string, content: Element, error?: Error, isCutOff: boolean, loaded: number}} visit */
+/**
+ * @param {{section: string, content: Element, error?: Error, isCutOff: boolean, loaded: number}}
+ *   visit
+ */
 export const frame = ({ section, content, error, isCutOff, loaded }) => html`
   <header>
     <button class="unseen" @click=${() => document.querySelector("main")?.focus()}>
@@ -40,12 +43,28 @@ export const frame = ({ section, content, error, isCutOff, loaded }) => html`
       Tiebeam <span class="dim">${session()?.cluster}</span>
     </span>
     <nav aria-label="Pages">
-      ${Object.entries(SECTIONS).map(([path, name]) => html`<a href=${address(path)} aria-current=${path === section ? "page" : nothing}>${name}</a>`)}
+      ${Object.entries(SECTIONS).map(
+        ([path, name]) =>
+          html`<a href=${address(path)} aria-current=${path === section ? "page" : nothing}
+            >${name}</a
+          >`,
+      )}
     </nav>
-    ${session() ? html`<span class="account">${session()?.user} <button @click=${logOut}>Log out</button></span>` : null}
+    ${
+      session()
+        ? html`<span class="account"
+            >${session()?.user} <button @click=${logOut}>Log out</button></span
+          >`
+        : null
+    }
   </header>
   <main tabindex="-1">
-    ${error && (isCutOff ? cutOff(error, loaded) : html`<p class="notice bad" role="alert">${error.message}</p>`)}
+    ${
+      error &&
+      (isCutOff
+        ? cutOff(error, loaded)
+        : html`<p class="notice bad" role="alert">${error.message}</p>`)
+    }
     ${content}
     ${loaded || error || !session() ? null : html`<p class="dim" role="status">Loading …</p>`}
   </main>

@@ -47,7 +47,8 @@ export class Output {
   async read() {
     const box = this.element;
     while (!this.isComplete && box.isConnected) {
-      const { piece, next, running } = await call("job_output", [...this.name, this.#from]);
+      const answer = await call("job_output", [...this.name, this.#from]);
+      const { piece, next, running } = answer;
       const raw = atob(piece.base64);
       const bytes = new Uint8Array(raw.length);
       for (let at = 0; at < raw.length; at++) bytes[at] = raw.charCodeAt(at);
@@ -56,6 +57,11 @@ export class Output {
       this.#from += bytes.length;
       this.isComplete = next === null && !running;
       this.#append(visible(this.#decoder.decode(bytes, { stream: !this.isComplete })));
+      if (this.isComplete && this.#from < answer.output_bytes) {
+        const kept = this.#from.toLocaleString("en");
+        const textContent = `The node kept only the first ${kept} bytes (exec.output_bytes_max).`;
+        box.after(Object.assign(this.#gap.cloneNode(), { textContent }));
+      }
       if (follows) box.scrollTop = box.scrollHeight;
       if (next === null) return;
     }

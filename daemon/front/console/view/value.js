@@ -18,7 +18,12 @@ export function code(value) {
   return html`<code>${visible(short.length > 60 ? JSON.stringify(value, null, 2) : short)}</code>`;
 }
 
-/** A list of maps is a table, and a map a list of facts. @param {any} value @param {string} [key] @returns {unknown} */
+/**
+ * A list of maps is a table, and a map a list of facts.
+ * @param {any} value
+ * @param {string} [key]
+ * @returns {unknown}
+ */
 export function shown(value, key) {
   if (value === undefined || value === null) return null;
   if (typeof value === "string") {
@@ -73,7 +78,8 @@ export const LOG = [
   {
     head: "Change",
     cell: (row) =>
-      html`<code>${visible(row.summary)}</code> <small>${visible(row.reason ?? "")}</small>`,
+      html`<code>${visible(row.summary)}</code>
+        <div class="dim">${visible(row.reason ?? "")}</div>`,
   },
   { head: "User", cell: (row) => row.user, wide: true },
   { head: zoned("Time"), cell: (row) => time(row.time), wide: true },

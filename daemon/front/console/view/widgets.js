@@ -32,7 +32,10 @@ export const card = (title, content) =>
 /** @param {string} tone @param {string} text */
 export const notice = (tone, text) => html`<p class="notice ${tone}">${prose(visible(text))}</p>`;
 
-/** A `wide` column is left out on a phone. @typedef {{head: unknown, cell: (row: any) => unknown, wide?: boolean, sort?: string}} Column */
+/**
+ * A `wide` column is left out on a phone.
+ * @typedef {{head: unknown, cell: (row: any) => unknown, wide?: boolean, sort?: string}} Column
+ */
 
 /** @param {Column[]} columns @param {any[]} rows @param {string} [empty] */
 export function table(columns, rows, empty = "Nothing.") {
@@ -42,7 +45,12 @@ export function table(columns, rows, empty = "Nothing.") {
     <table>
       <thead>
         <tr>
-          ${columns.map((column) => html`<th class=${width(column)} aria-sort=${column.sort ?? nothing}>${column.head}</th>`)}
+          ${columns.map(
+            (column) =>
+              html`<th class=${width(column)} aria-sort=${column.sort ?? nothing}>
+                ${column.head}
+              </th>`,
+          )}
         </tr>
       </thead>
       <tbody>
@@ -60,7 +68,10 @@ export function table(columns, rows, empty = "Nothing.") {
 /** The heading of a column of buttons. */
 export const ACTIONS = html`<span class="unseen">Actions</span>`;
 
-/** Names beside values; a value that is missing has no line. @param {Record<string, unknown>} all */
+/**
+ * Names beside values; a value that is missing has no line.
+ * @param {Record<string, unknown>} all
+ */
 export const facts = (all) =>
   html`<dl>
     ${Object.entries(all).map(([name, value]) =>
@@ -75,7 +86,13 @@ export const facts = (all) =>
 export const forbidden = (label, why) =>
   html`<button disabled>${label}</button> <small>${why}</small>`;
 
-/** A button that opens a job's form. @param {string} label @param {string} job @param {Record<string, unknown>} typed @param {string} [whyNot] */
+/**
+ * A button that opens a job's form.
+ * @param {string} label
+ * @param {string} job
+ * @param {Record<string, unknown>} typed
+ * @param {string} [whyNot]
+ */
 export const action = (label, job, typed, whyNot) =>
   whyNot
     ? forbidden(label, whyNot)
@@ -83,7 +100,9 @@ export const action = (label, job, typed, whyNot) =>
 
 /**
  * A form that puts its fields into the address.
- * @param {string} path @param {Record<string, string>} query @param {Record<string, string>} examples by field
+ * @param {string} path
+ * @param {Record<string, string>} query
+ * @param {Record<string, string>} examples by field
  */
 export function filter(path, query, examples, label = "Show") {
   /** @param {SubmitEvent} event */
@@ -97,7 +116,12 @@ export function filter(path, query, examples, label = "Show") {
     );
   };
   return html`<form class="row" role="search" @submit=${submit}>
-    ${Object.entries(examples).map(([name, example]) => html`<label>${name} <input name=${name} value=${query[name] ?? ""} placeholder=${example} /></label>`)}
+    ${Object.entries(examples).map(
+      ([name, example]) =>
+        html`<label
+          >${name} <input name=${name} value=${query[name] ?? ""} placeholder=${example}
+        /></label>`,
+    )}
     <button>${label}</button>
   </form>`;
 }

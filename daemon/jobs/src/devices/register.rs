@@ -35,8 +35,18 @@ pub(super) fn add(run: &Run, output: &mut Value) -> Result<(), JobError> {
         let is = Value::from_iter(
             ["maker", "model", "serial", "uuid"].map(|key| (key, row[key].clone())),
         );
-        let bmc = json!({"kind": "redfish", "address": row["address"], "credential": row["credential"], "system": system});
-        let entry = json!({"profile": run.text("profile"), "bmc": bmc, "pins": {"bmc": row["pin"]}, "is": is});
+        let bmc = json!({
+            "kind": "redfish",
+            "address": row["address"],
+            "credential": row["credential"],
+            "system": system,
+        });
+        let entry = json!({
+            "profile": run.text("profile"),
+            "bmc": bmc,
+            "pins": {"bmc": row["pin"]},
+            "is": is,
+        });
         let entry = merge_patch(None, &entry);
         run.set(&path(&["devices", &name]), entry.clone())?;
         registry.devices.insert(name.clone(), entry);

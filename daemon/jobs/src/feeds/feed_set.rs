@@ -99,7 +99,13 @@ fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError
         .transpose()
         .map_err(|why| RpcError::invalid("to", why))?;
     let after = old.is_none().then_some(state.chain.index);
-    let given = json!({"as": form, "receiver": shown, "what": params.get("what"), "authority": text("authority"), "after": after});
+    let given = json!({
+        "as": form,
+        "receiver": shown,
+        "what": params.get("what"),
+        "authority": text("authority"),
+        "after": after,
+    });
     Ok(given
         .as_object()
         .cloned()

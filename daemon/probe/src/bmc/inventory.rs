@@ -97,21 +97,26 @@ async fn obstacle(client: &mut Client<'_>, service: &Value) -> Result<Option<Str
     Ok(Some(why.to_owned()))
 }
 
-/// The first resource of a kind that the system links to, or else the first that the root lists.
-async fn related(client: &mut Client<'_>, links: &Value, list: &Value) -> Result<Value, Miss> {
-    match links.get(0) {
-        Some(link) => linked(client, link).await,
-        None => {
-            let list = linked(client, list).await?;
-            linked(client, &list["Members"][0]).await
-        }
-    }
-}
-
-/// The BMC's own resource.
+/// The BMC's own resource. Blades also list controllers that cannot be restarted.
 pub async fn manager(client: &mut Client<'_>, system: &Value) -> Result<Value, Miss> {
     let root = client.get(ROOT).await?;
-    related(client, &system["Links"]["ManagedBy"], &root["Managers"]).await
+    let own = text(&system["Links"]["ManagedBy"][0]["@odata.id"]);
+    let mut found = Value::Null;
+    for path in own.into_iter().chain(members(client, &root["Managers"]).await?) {
+        found = client.get(&path).await?;
+        if found["Actions"]["#Manager.Reset"].is_object() {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+async fn chassis(client: &mut Client<'_>, root: &Value, system: &Value) -> Result<Value, Miss> {
+    if let Some(own) = system["Links"]["Chassis"].get(0) {
+        return linked(client, own).await;
+    }
+    let list = linked(client, &root["Chassis"]).await?;
+    linked(client, &list["Members"][0]).await
 }
 
 async fn defect(
@@ -124,7 +129,7 @@ async fn defect(
         status["State"] != "Absent"
             && [&status["Health"], &status["HealthRollup"]].iter().any(|word| *word == "Critical")
     };
-    let chassis = related(client, &system["Links"]["Chassis"], &root["Chassis"]).await?;
+    let chassis = chassis(client, root, system).await?;
     let power = linked(client, &chassis["Power"]).await?;
     let failed = power["PowerSupplies"].as_array().into_iter().flatten().position(is_critical);
     let failed = failed.map(|at| format!("power supply {} has failed", at + 1));

@@ -43,11 +43,13 @@ async fn own_system(client: &mut Client<'_>) -> Result<Report, Miss> {
     let (path, resource) = find(client).await?;
     let mut system = describe(&path, &resource);
     client.conversation.check_identity(&system)?;
-    if client.conversation.purpose == Purpose::Identify {
+    if matches!(client.conversation.purpose, Purpose::Identify | Purpose::Inventory(_)) {
         // Many BMCs stay at the last step of the self-test, or at OSBootStarted, for good.
         let is_self_test = |step: &String| step.ends_with("Started") && step != "OSBootStarted";
         let step = text(&resource["BootProgress"]["LastState"]).filter(is_self_test);
         system.starting = step.filter(|_| system.power.as_deref() != Some("off"));
+    }
+    if client.conversation.purpose == Purpose::Identify {
         let task = update_task(client).await;
         (system.has_told_tasks, system.updating) = (task.is_ok(), task.unwrap_or_default());
     }

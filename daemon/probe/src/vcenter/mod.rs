@@ -116,13 +116,14 @@ async fn one_host(session: &mut Session, name: &str) -> Result<(String, Host), M
         .filter(|vm| vm.property(facts[1]).0 == "poweredOn");
     host.guests = running.map(|vm| vm.property("name").text()).collect();
     let tasks = retrieve(session, ((HOST, &id), "recentTask"), "Task", &["info"]).await?;
-    let enters = |task: &Xml<'_>| {
-        task.first("descriptionId").0.to_lowercase().contains("entermaintenancemode")
-    };
-    let tasks = Xml(&tasks).all("returnval").into_iter().filter(enters);
+    let is =
+        |task: &Xml<'_>, word: &str| task.first("descriptionId").0.to_lowercase().contains(word);
+    let tasks = Xml(&tasks).all("returnval").into_iter().filter(|task| is(task, "maintenancemode"));
     let newest = tasks.max_by_key(|task| task.first("queueTime").0).unwrap_or_default();
     match newest.first("state").0 {
-        "queued" | "running" => host.entering = Some(newest.first("obj").text()),
+        "queued" | "running" if is(&newest, "entermaintenancemode") => {
+            host.entering = Some(newest.first("obj").text())
+        }
         "error" => host.failure = Some(newest.first("localizedMessage").text()),
         _ => {}
     }

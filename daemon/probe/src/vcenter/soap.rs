@@ -87,7 +87,7 @@ impl Session {
         let way = target.bmc.clone().unwrap_or_default();
         let login = credential::login(logins, way.credential.as_ref())?;
         let peer = tls::connect(&way, bmc::locate(&way).await?, ANSWER).await;
-        let peer = peer.map_err(|miss| broken(miss.why))?;
+        let peer = peer.map_err(|miss| broken(miss.why.replace("; use kind: ipmi", "")))?;
         if !target.pins.bmc.as_ref().map_or(trusts_first, |pin| *pin == peer.key) {
             let why = format!("vCenter's key is not the pinned one: {}; see vcenter_set", peer.key);
             return Err(Fault::Changed.because(why));

@@ -36,8 +36,7 @@ fn console_code(engine: &Engine, call: Call, a: &Arguments) -> Result<Value, Rpc
     let way = if output.is_some() { "save/" } else { "#code=" };
     let too_many = || RpcError::new(ErrorCode::TooBusy, "you have too many unused codes");
     let code = engine.codes.issue(Grant { call, output }).ok_or_else(too_many)?;
+    let certificate = &serving::facts(engine)["clients"];
     let url = format!("https://{}/console/{way}{code}", settings.advertised());
-    Ok(
-        json!({"code": code, "url": url, "fingerprint": serving::facts(engine)["clients"]["fingerprint"]}),
-    )
+    Ok(json!({"code": code, "url": url, "fingerprint": certificate["fingerprint"]}))
 }

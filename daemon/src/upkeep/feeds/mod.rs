@@ -4,6 +4,7 @@
 mod message;
 mod receiver;
 
+use crate::cluster::voters;
 use crate::engine::Engine;
 use message::Message;
 use receiver::Receiver;
@@ -116,6 +117,9 @@ async fn send_page(
     let cut = (from < floor).then(|| (from, floor - 1));
     let gap = cut.or(engine.history.gaps(floor.max(1)).into_iter().find(|(_, last)| *last >= from));
     if let Some((_, last)) = gap.filter(|(first, _)| *first <= from) {
+        if cut.is_none() && !voters::is_only_voter(&engine.board.state(), engine.identity.node_id) {
+            return Err(format!("records {from} to {last} are not on the master yet"));
+        }
         return receiver
             .send(&Message::gap(engine, from, last))
             .await

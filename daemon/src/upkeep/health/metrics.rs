@@ -3,6 +3,7 @@
 //! Labels are fixed words (method names, outcomes): nothing that a client sends becomes one.
 
 use crate::engine::Engine;
+use crate::state::counters::OutcomeLabel;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -14,6 +15,10 @@ use tiebeam_core::state::Member;
 pub fn text(engine: &Engine) -> String {
     let mut registry = Registry::with_prefix("tiebeam");
     let metrics = &engine.metrics;
+    // Prometheus sees no increase in a counter that appears with its first count.
+    for outcome in tiebeam_proto::Outcome::ALL {
+        metrics.jobs.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc_by(0);
+    }
     registry.register("jobs", "Jobs archived, by outcome", metrics.jobs.clone());
     let counters = [
         ("volatile_reads", "Reads that left no record", &metrics.volatile_reads),
@@ -30,7 +35,11 @@ pub fn text(engine: &Engine) -> String {
         counter.inc_by(value);
         registry.register(name, help, counter);
     }
-    for (name, help, value) in gauges(engine).into_iter().chain(certificate_ends(engine)) {
+    let problems = super::verdict(engine)["problems"].as_array().map_or(0, Vec::len);
+    let problems = [("problems", "Entries of `problems` on this node", problems as u64)];
+    for (name, help, value) in
+        gauges(engine).into_iter().chain(problems).chain(certificate_ends(engine))
+    {
         let gauge: Gauge = Gauge::default();
         gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         registry.register(name, help, gauge);
@@ -86,11 +95,6 @@ fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let is_online = |member: &&Member| engine.cluster.is_online(member.raft_id);
     let online = count(state.members.values().filter(is_online).count());
     vec![
-        (
-            "problems",
-            "Entries of `problems` on this node",
-            count(super::verdict(engine)["problems"].as_array().map_or(0, Vec::len)),
-        ),
         ("applied_index", "Log index applied here", state.applied),
         ("term", "Newest raft term known here", engine.role.borrow().term),
         ("is_master", "Whether this node is the master", u64::from(engine.is_master())),

@@ -1,4 +1,4 @@
-//! `device_repin`: the short part that pins a BMC's new key after its update. The job is in no list.
+//! `device_repin`: the short part that pins a BMC's new key. The job is in no list.
 
 use super::options::{self, DEVICE};
 use crate::devices::given;

@@ -95,19 +95,21 @@ async fn until_rested(
             }
             Err(miss) if look::is_lasting(&miss) => return Err(JobError::Failed(miss.why)),
             Err(miss) => miss.to_string(),
-            Ok(seen) => match seen.firmware.unrest() {
-                Some(why) => why,
-                None if matches!(was, Some("up" | "on")) && !seen.has_power("on") => {
-                    if may_start && seen.has_power("off") && wait.has_lasted(AGREEING_LOOKS) {
-                        return Ok(None);
+            Ok(seen) => {
+                match if was == Some("up") { seen.firmware.unrest() } else { seen.unrest() } {
+                    Some(why) => why,
+                    None if matches!(was, Some("up" | "on")) && !seen.has_power("on") => {
+                        if may_start && seen.has_power("off") && wait.has_lasted(AGREEING_LOOKS) {
+                            return Ok(None);
+                        }
+                        "its power is not on".to_owned()
                     }
-                    "its power is not on".to_owned()
+                    None if was == Some("up") && !machine.sight().await?.is_up() => {
+                        "it is not up".to_owned()
+                    }
+                    None => return Ok(Some(versions(&seen))),
                 }
-                None if was == Some("up") && !machine.sight().await?.is_up() => {
-                    "it is not up".to_owned()
-                }
-                None => return Ok(Some(versions(&seen))),
-            },
+            }
         };
         if wait.has_lasted(DARK_LOOKS) {
             return Err(JobError::Failed(why));
@@ -149,7 +151,8 @@ async fn until_host(machine: &Machine<'_>, serves: bool) -> Result<(), JobError>
             Some(Err(miss)) => miss.why,
             Some(Ok(host)) if !host.is_connected => "vCenter does not reach the host".to_owned(),
             Some(Ok(host)) if serves && (host.is_in_maintenance || host.entering.is_some()) => {
-                "vCenter keeps the host in maintenance mode".to_owned()
+                let said = host.failure.map(|why| format!(": {why}")).unwrap_or_default();
+                format!("vCenter keeps the host in maintenance mode{said}")
             }
             _ => return Ok(()),
         };

@@ -127,7 +127,12 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
 }
 
 async fn flash(machine: &Machine<'_>, row: &Row, bond: &Bond) -> Result<End, JobError> {
-    let own = json!({"device": machine.name(), "target": row.target, "image": row.image, "from": row.from});
+    let own = json!({
+        "device": machine.name(),
+        "target": row.target,
+        "image": row.image,
+        "from": row.from,
+    });
     let part = Part {
         job: "firmware_flash",
         params: options::hand_down(machine.run.params(), own),

@@ -38,6 +38,15 @@ impl Seen {
         self.system.power.as_deref() == Some(word)
     }
 
+    /// Why the machine is not at rest: its BMC has a task open, or its self-test runs.
+    pub fn unrest(&self) -> Option<String> {
+        self.firmware.unrest().or(self
+            .system
+            .starting
+            .as_ref()
+            .map(|step| format!("it is starting ({step})")))
+    }
+
     /// The items that `targets` names, or why there are none.
     pub fn items(&self, params: &Params) -> Result<Vec<&Item>, String> {
         let (wanted, all) = (given::texts(params, "targets"), &self.firmware.items);

@@ -102,3 +102,8 @@ pub fn service_locks(state: &State, params: &Params) -> Vec<Lock> {
     let names = own.into_iter().chain(given::texts(params, "neighbours"));
     names.map(|name| Lock::write(format!("firmware/devices/{name}"))).collect()
 }
+
+/// Seconds for one image on one target.
+pub fn limit_s(params: &Params) -> u64 {
+    params.get("limit_s").and_then(|seconds| seconds.as_u64()).unwrap_or(LIMIT_S.0)
+}

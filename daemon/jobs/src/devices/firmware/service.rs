@@ -127,7 +127,7 @@ async fn until_empty(machine: &Machine<'_>, said: &str) -> Result<(), JobError> 
                     (wait, fewest) = (Wait::new(machine), guests.len());
                 }
                 let state = format!(
-                    "vCenter has {} VMs to move away ({:.200})",
+                    "VMs that vCenter has to move: {} ({:.200})",
                     guests.len(),
                     guests.join(", ")
                 );

@@ -50,7 +50,9 @@ async fn doubt(operation: &Operation<'_>, seen: &Seen) -> Result<Option<String>,
             return Ok(Some("its boot id is the one from before the restart".to_owned()));
         }
     }
-    Ok(seen.firmware.unrest())
+    // Some BMCs stay at one step of the self-test for good.
+    let is_as_before = seen.system.starting == operation.before.seen.system.starting;
+    Ok(if is_as_before { seen.firmware.unrest() } else { seen.unrest() })
 }
 
 async fn read(operation: &Operation<'_>, may_revive: bool) -> Result<Read, JobError> {

@@ -11,7 +11,7 @@ mod write;
 
 pub use before::first_look;
 
-use super::options::{self, CALL, LIMIT_S};
+use super::options::{self, CALL};
 use super::stored;
 use crate::devices::act::machine::{GAVE_UP, Machine, RESTORING, Sent};
 use crate::{JobError, Run};
@@ -32,8 +32,7 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
     let machine = Machine::new(&run, &registry, &CALL, &device);
     let mut output = json!({"to": image.version});
     let ended = async {
-        let ends_s =
-            machine.mark("began").await? + run.int("limit_s").map_or(LIMIT_S.0, i64::unsigned_abs);
+        let ends_s = machine.mark("began").await? + options::limit_s(run.params());
         let before = machine.decided("before", before::look(&machine, &image)).await?;
         output["from"] = json!(before.item.version);
         if image.is_run_by(&before.item.version) && !run.flag("same", false) {
@@ -41,11 +40,12 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
         }
         let mut operation = Operation::new(&machine, &image, before, ends_s);
         let ended = match Box::pin(steps(&mut operation)).await {
-            Ok(version) => Ok(output["to"] = json!(version)),
+            Ok(version) => Ok(version),
             Err(error) => Err(settle(&operation, error).await?),
         };
         (output["task"], output["attempts"]) = (json!(operation.task), json!(operation.attempts));
-        ended.and(Ok("updated"))
+        output["to"] = json!(ended?);
+        Ok("updated")
     };
     let error: JobError = match ended.await {
         Ok(result) => {
@@ -87,7 +87,8 @@ async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, 
     // No later run may restart a machine for an image that was withdrawn.
     let (_, why): (Outcome, String) =
         machine.decided(GAVE_UP, async { Ok((error.outcome(), error.to_string())) }).await?;
-    let mut said = "it named no task".to_owned();
+    let why = if operation.may_be_off { format!("{why}; it may be left off") } else { why };
+    let (mut said, mut is_staged) = ("it named no task".to_owned(), operation.is_staged);
     if let Some(task) =
         operation.task.clone().filter(|_| operation.is_staged || is_stopped && !operation.was_down)
     {
@@ -98,9 +99,11 @@ async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, 
                 "{why}; the task that waited in the BMC is deleted"
             )));
         }
-        said = operation::receipt(&answer).said;
+        // The deletion is only sent for a task that waits.
+        let receipt = operation::receipt(&answer);
+        (said, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }
-    Ok(JobError::Indeterminate(match operation.is_staged {
+    Ok(JobError::Indeterminate(match is_staged {
         true => {
             format!("{why}; the next restart will write the image, since the BMC keeps it ({said})")
         }

@@ -1,6 +1,7 @@
 //! What the steps of one update share: how far it has come, its limit, and its looks.
 
 use super::super::look::{self, Seen};
+use super::super::options::limit_s;
 use super::super::wait::Wait;
 use super::before::Before;
 use crate::JobError;
@@ -38,6 +39,8 @@ pub struct Operation<'a> {
     pub is_staged: bool,
     /// Whether the job has seen the machine go down.
     pub was_down: bool,
+    /// Whether the job has asked for a shutdown, and not for power since.
+    pub may_be_off: bool,
     /// The boot id that has to go.
     pub old_boot: Option<String>,
     ends_s: u64,
@@ -62,6 +65,7 @@ impl<'a> Operation<'a> {
             may_write,
             is_staged,
             was_down,
+            may_be_off: false,
             old_boot: None,
             ends_s,
         }
@@ -76,6 +80,11 @@ impl<'a> Operation<'a> {
     pub async fn pause(&self, wait: Wait<'_>, percent: u8, state: &str) -> Result<(), JobError> {
         if self.machine.now_s() >= self.ends_s {
             return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
+        }
+        // A master that dies takes the cluster time since its last entry along.
+        let (run, now_s) = (self.machine.run, self.machine.now_s());
+        if now_s > run.world().newest().clock_us / 1_000_000 + limit_s(run.params()) / 16 {
+            self.machine.mark(&format!("alive-{now_s}")).await?;
         }
         wait.pause(
             percent,

@@ -41,6 +41,7 @@ pub async fn restart(operation: &mut Operation<'_>) -> Result<(), JobError> {
     (operation.was_down, operation.is_staged, operation.old_boot) = (true, false, sight.boot);
     if is_off {
         request(operation, "on", Step::Power(Power::On)).await?;
+        operation.may_be_off = false;
     }
     Ok(())
 }
@@ -111,7 +112,7 @@ pub async fn request(operation: &Operation<'_>, key: &str, step: Step) -> Result
 }
 
 /// True if the machine is off now, and false if it comes up by itself.
-async fn take_down(operation: &Operation<'_>, sight: &Sight) -> Result<bool, JobError> {
+async fn take_down(operation: &mut Operation<'_>, sight: &Sight) -> Result<bool, JobError> {
     let machine = operation.machine;
     let of_rung =
         |rung: Rung| rung.step(machine.registry, machine.device, sight).map_err(JobError::Failed);
@@ -135,6 +136,7 @@ async fn take_down(operation: &Operation<'_>, sight: &Sight) -> Result<bool, Job
         Step::Cycle { .. } => Ok(false),
         _ => {
             let boot = sight.boot.as_ref().filter(|_| step == Step::Ssh);
+            operation.may_be_off = boot.is_none();
             match machine.decided("down", goes_down(operation, boot)).await? {
                 true => Ok(boot.is_none()),
                 false => Err(refused("the machine did not go down for its restart", &answer.said)),

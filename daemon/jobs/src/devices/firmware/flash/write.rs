@@ -104,7 +104,7 @@ async fn offer(operation: &Operation<'_>, attempt: Attempt) -> Result<Offer, Job
 }
 
 impl Sending {
-    /// Watches the BMC. An attempt that seems to have written nothing is closed, to be sure of that.
+    /// Watches the BMC. An attempt that seems to have written nothing is closed.
     async fn follow(&self, operation: &Operation<'_>) -> Result<(Watched, Next), JobError> {
         let (machine, nth) = (operation.machine, self.attempt.nth);
         let said = format!("the BMC answers {}", self.receipt.said);
