@@ -1,4 +1,4 @@
-"""`promtool test rules`: two hours of three nodes, healthy or with one trouble."""
+"""`promtool test rules`: 150 minutes of three nodes, healthy or with one trouble."""
 
 import json
 import re
@@ -13,7 +13,7 @@ RULES = Path(__file__).parents[3] / "etc/monitoring/alerts.yml"
 DAY, GIB = 86400, 2**30
 GROWS = "0+10"
 
-# The healthy and the troubled series: a value, or `start+growth` in a minute.
+# The healthy and the troubled series: a constant, or values that end with `start+growth`.
 SERIES = {
     "up": (1, 0),
     "is_master": (1, 0),
@@ -55,7 +55,7 @@ SERIES = {
     "blobs_short": (0, 1),
     "disk_bytes": (100 * GIB, None),
     "disk_free_bytes": (50 * GIB, GIB),
-    "disk_reserve_bytes": (GIB // 16, 0),
+    "disk_reserve_bytes": (GIB // 16, f"{GIB // 16} 0+0"),
 }
 
 
@@ -63,7 +63,7 @@ def scraped(troubled):
     """All series. The trouble is on the master, n11."""
     for node in ("n11", "n12", "n13"):
         labels = f'job="tiebeam",instance="{node}"'
-        yield {"series": f'tiebeam_jobs_total{{{labels},outcome="ok"}}', "values": "0+600x120"}
+        yield {"series": f'tiebeam_jobs_total{{{labels},outcome="ok"}}', "values": "0+600x150"}
         for name, (healthy, trouble) in SERIES.items():
             value = trouble if (node, name) == ("n11", troubled) else healthy
             value = 0 if name == "is_master" and node != "n11" else value
@@ -71,32 +71,35 @@ def scraped(troubled):
             more = ',outcome="indeterminate"' if name == "jobs_total" else ""
             if value is not None:
                 steps = value if isinstance(value, str) else f"{value}+0"
-                yield {"series": f"{metric}{{{labels}{more}}}", "values": f"{steps}x120"}
+                yield {"series": f"{metric}{{{labels}{more}}}", "values": f"{steps}x150"}
 
 
-def case(troubled, pattern, expected):
-    fired = f'count_over_time(ALERTS{{alertstate="firing",alertname=~"{pattern}"}}[2h])'
+def case(troubled, expected):
+    fired = 'count_over_time(ALERTS{alertstate="firing"}[150m])'
     samples = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in expected]
-    check = {"expr": f"group by (alertname) ({fired})", "eval_time": "2h", "exp_samples": samples}
+    check = {"expr": f"group by (alertname) ({fired})", "eval_time": "150m", "exp_samples": samples}
     return {"interval": "1m", "input_series": list(scraped(troubled)), "promql_expr_test": [check]}
 
 
-def promtool(folder, cases):
-    tests = {"rule_files": [str(RULES)], "evaluation_interval": "2m", "tests": cases}
+def promtool(folder, rules, case):
+    tests = {"rule_files": [str(rules)], "evaluation_interval": "2m", "tests": [case]}
     (folder / "cases.yml").write_text(json.dumps(tests))
     return printed_by(need("promtool"), "test", "rules", folder / "cases.yml")
 
 
 def test_no_rule_fires_in_a_healthy_cluster(tmp_path):
-    assert "SUCCESS" in promtool(tmp_path, [case(None, ".+", [])])
+    assert "SUCCESS" in promtool(tmp_path, RULES, case(None, []))
 
 
 def test_each_rule_fires_on_the_trouble_of_its_first_metric(tmp_path):
-    cases = []
-    for group in yaml.safe_load(RULES.read_text())["groups"]:
-        for rule in group["rules"]:
-            names = re.findall(r"(?<=tiebeam_)\w+|\bup\b", rule["expr"])
-            troubled = next(name for name in names if SERIES[name][1] is not None)
-            cases.append(case(troubled, rule["alert"], [rule["alert"]]))
-    assert "SUCCESS" in promtool(tmp_path, cases)
-    print(f"{len(cases)} rules fire")
+    groups = yaml.safe_load(RULES.read_text())["groups"]
+    rules = [rule for group in groups for rule in group["rules"]]
+    assert rules
+    # Evaluating all rules for each trouble takes several times as long.
+    alone = tmp_path / "rule.yml"
+    for rule in rules:
+        names = re.findall(r"(?<=tiebeam_)\w+|\bup\b", rule["expr"])
+        troubled = next(name for name in names if SERIES[name][1] is not None)
+        alone.write_text(json.dumps({"groups": [{"name": "one", "rules": [rule]}]}))
+        assert "SUCCESS" in promtool(tmp_path, alone, case(troubled, [rule["alert"]]))
+    print(f"{len(rules)} rules fire")

@@ -78,8 +78,8 @@ def test_every_rule_runs_on_metrics_that_exist(ask):
     queries = [rule["expr"] for group in groups for rule in group["rules"]]
     selectors = set(re.findall(r"tiebeam_\w+(?:\{.*?\})?", " ".join(queries)))
     # Only a damaged node has this one.
-    for selector in selectors - {"tiebeam_damaged"}:
-        assert series(ask, selector)
+    missing = {each for each in selectors if not ask("query", query=each)["result"]}
+    assert missing == {"tiebeam_damaged"}
     health = [rule["health"] for group in ask("rules")["groups"] for rule in group["rules"]]
     assert health == ["ok"] * len(queries)
     print(f"{len(queries)} rules run on {len(selectors)} metrics")
