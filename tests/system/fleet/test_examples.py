@@ -100,7 +100,7 @@ def test_ten_things_that_admins_do_with_vcenter_and_s3(start):
     first.pause.touch()
     job = admin.types(f'start firmware_update plan: {plan} batch: 10% --reason "CHG 812"')
     with following(cluster, "follow", job, "--parts") as follow:
-        follow.until("3 VMs")
+        follow.until("to move: 3")
         vcenter.wait_for("esx01.example", "entering")
         vcenter.host("esx01.example", vms=0)
         print(f"$ tiebeam follow {job} --parts\n{follow.until('64 %')}")

@@ -83,7 +83,7 @@ def test_the_image_waits_for_the_last_vm_also_over_a_crash(fleet, cluster, vcent
     cluster.nodes[0].kill9()
     cluster.nodes[0].start()
     vcenter.host(esx.name, vms=1)
-    wait_for("the progress", lambda: "1 VM" in str(fleet.client.info(job)), pause=0.3)
+    wait_for("the progress", lambda: "to move: 1" in str(fleet.client.info(job)), pause=0.3)
     assert not esx.posts
     vcenter.host(esx.name, vms=0)
     cluster.result(job).check()
