@@ -35,7 +35,7 @@ def digests(folder):
 
 def test_lintian_finds_nothing(built):
     argv = [need("lintian"), "--allow-root", "--fail-on", "error,warning", *built.glob("*.deb")]
-    print(printed_by(*argv, "--show-overrides", timeout=280))
+    assert printed_by(*argv, timeout=280) == ""
 
 
 def test_man_has_no_warning_about_any_page(unpacked):
