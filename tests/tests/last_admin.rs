@@ -163,6 +163,7 @@ fn apply(state: &mut State, seen: &State, ask: &Ask, planned: &(Params, Plan)) -
     let declaration = &tiebeam_jobs::find(ask.job).expect("a job").declaration;
     let (params, plan) = planned;
     let submission = Submission {
+        start: None,
         name: declaration.name.into(),
         kind: declaration.kind,
         user: ask.user.into(),

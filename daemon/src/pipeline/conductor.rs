@@ -214,7 +214,10 @@ mod tests {
 
     #[test]
     fn a_first_password_may_wait_for_its_lock() {
-        assert!(find("user_init").is_some() && find("config_set").is_some());
-        assert!(find("no_such_job").is_none());
+        assert!(
+            tiebeam_jobs::find_any("user_init").is_some()
+                && tiebeam_jobs::find_any("config_set").is_some()
+        );
+        assert!(tiebeam_jobs::find_any("no_such_job").is_none());
     }
 }

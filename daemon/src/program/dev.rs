@@ -411,7 +411,13 @@ mod tests {
     }
 
     fn asked(listen: &str) -> Dev {
-        Dev { nodes: None, data: None, listen: listen.parse().expect("an address"), exec: None }
+        Dev {
+            console: None,
+            nodes: None,
+            data: None,
+            listen: listen.parse().expect("an address"),
+            exec: None,
+        }
     }
 
     #[test]

@@ -320,6 +320,7 @@ mod tests {
     fn uncommitted(sequence: u64) -> Job {
         let record = tiebeamd_store::history::fixture::job(3 * sequence);
         Job {
+            start: None,
             sequence,
             record: serde_json::from_value(record).unwrap(),
             stage: Stage::Finished,

@@ -122,6 +122,7 @@ impl Request {
 
 fn take_effect(site: &mut Site, name: &str, step: &Step) {
     match step {
+        Step::Update(_) | Step::Maintenance { .. } => unreachable!("no act updates firmware"),
         Step::Ssh => site.shut_down(name, Booting),
         Step::Power(Power::SoftOff) => site.shut_down(name, Off),
         Step::Power(Power::On) => site.turn_from(name, &[Off], Booting),

@@ -209,6 +209,7 @@ mod tests {
     fn a_token_that_state_did_not_note_is_not_called_ended() {
         let mut state = State { clock_us: 5, ..State::default() };
         let claims = Claims {
+            bound: None,
             user: "alice".to_owned(),
             credential_revision: 1,
             expires_us: 6,
