@@ -34,6 +34,28 @@
   # (needs a restart; TIEBEAMD_METRICS_LISTEN)
 #  listen: null
 
+#console:
+  # Whether this node serves /console/ to browsers.
+  # (changes live; TIEBEAMD_CONSOLE_ENABLED)
+#  enabled: true
+
+  # Seconds without a click or a key after which a session of the console ends.
+  # (changes live; TIEBEAMD_CONSOLE_IDLE_S)
+#  idle_s: 3600
+
+#images:
+  # ADDRESS:PORT of a plain HTTP listener from which BMCs fetch firmware images.
+  # (needs a restart; TIEBEAMD_IMAGES_LISTEN)
+#  listen: null
+
+  # IP:PORT that BMCs are told, if they reach that listener through NAT.
+  # (changes live; TIEBEAMD_IMAGES_ADVERTISE)
+#  advertise: null
+
+  # The only folder of this machine from which firmware_image_load reads.
+  # (changes live; TIEBEAMD_IMAGES_FOLDER)
+#  folder: null
+
 #exec:
   # Whether jobs may start programs on this node at all.
   # (changes live; TIEBEAMD_EXEC_ENABLED)

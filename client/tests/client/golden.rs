@@ -88,6 +88,8 @@ const GOLDEN: &[(&str, Rendering)] = &[
         login::render(&reply, s)
     }),
     ("logout", |s| s.value(&json!("logged out"))),
+    ("console", |s| s.value(&json!("https://n11:20003/console/#code=abc"))),
+    ("whoami", |s| s.value(&json!({"user": "alice", "groups": ["exausers"]}))),
     ("devices", |s| devices::render(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render(&replies::story(), s)),
     ("verify", |s| verify::render(&replies::folder_report(), s)),

@@ -144,7 +144,7 @@ mod tests {
         let state = &mut permitted(1);
         let job = begin(state, "n1", true);
         is_sent(state, job, 11);
-        for (waited_us, result) in [(EXPIRY_MARGIN_US - 9, "open"), (9, EXPIRED)] {
+        for (waited_us, result) in [(crate::act::EXPIRY_MARGIN_US - 9, "open"), (9, EXPIRED)] {
             state.clock_us += waited_us;
             apply(state, Body::Expire(Expire { job, key: "run-n11".into() }));
             assert_eq!(state.jobs[&job].record.commands[0].result, result);

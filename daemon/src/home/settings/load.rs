@@ -253,7 +253,10 @@ mod tests {
             "rpc.on_follower" => ("forward", "forward"),
             "rpc.origins" => ("https://a,https://b", "[\"https://a\", \"https://b\"]"),
             "rpc.hosts" => ("a,b", "[a, b]"),
-            "metrics.listen" => ("127.0.0.1:9", "\"127.0.0.1:9\""),
+            "metrics.listen" | "images.listen" | "images.advertise" => {
+                ("127.0.0.1:9", "\"127.0.0.1:9\"")
+            }
+            "images.folder" => ("/srv/a", "/srv/a"),
             "exec.allow" => ("/bin/a", "[/bin/a]"),
             "exec.users" => ("a,root", "[a, root]"),
             "log.level" => ("warn", "warn"),
@@ -261,7 +264,7 @@ mod tests {
             "unix_socket.group" => ("wheel", "wheel"),
             "peer.listen" => ("", "null"),
             "exec.enabled" => ("true", "true"),
-            "unix_socket.remote_root" => ("false", "false"),
+            "unix_socket.remote_root" | "console.enabled" => ("false", "false"),
             "raft.heartbeat_ticks" => ("3", "3"),
             _ => match key.kind {
                 Kind::Number => ("47", "47"),
