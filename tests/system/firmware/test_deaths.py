@@ -72,7 +72,7 @@ def go_on(death, flashes, **not_updated):
     results = {}
     for point, flash in flashes.items():
         result, bmc = flash.cluster.result(flash.job, 3 * PATIENCE), flash.bmc
-        results[point] = result.output["result"]
+        results[point] = (result.output or {}).get("result", result.name)
         counts = f"requests {len(bmc.posts)}, writes {len(bmc.writes)}, starts {bmc.host.boots}"
         why = "" if result.ok else result.description
         print(f"\n| {death} | {STEPS[point]} | {results[point]} | {counts} | {why}", end="")

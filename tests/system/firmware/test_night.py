@@ -74,7 +74,7 @@ def night(site, size):
     opened = sum(bmc.count["sessions"] for bmc in bmcs)
     print(f"sessions: {opened} opened, {sum(len(bmc.sessions) for bmc in bmcs)} left")
 
-    assert done["counts"] == {"updated": 5 * len(bmcs)}, done["rows"]
+    assert done["counts"] == {"updated": 5 * len(bmcs)}, json.dumps(done["rows"])
     for bmc in bmcs:
         assert bmc.writes == [(target, "2.0") for target in FIVE_TARGETS], bmc
         assert (bmc.most_at_once, bmc.host.boots, bmc.host.up) == (1, 3, True), bmc

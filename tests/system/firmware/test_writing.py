@@ -68,7 +68,7 @@ def test_100_percent_is_not_the_end(site):
 
 
 def test_the_version_decides_when_the_task_is_forgotten(site):
-    flash = Flash(site, "BMC", forgets=True, restarts_itself=True)
+    flash = Flash(site, "BMC", device={"look_s": 0.4}, forgets=True, restarts_itself=True)
     write = flash.start_until("write")
     flash.goes_on(looks=12)
     write.open()
