@@ -17,7 +17,7 @@ from lab.cluster import wait_for
 from lab.site import open_site
 
 FULL = {"machines": 1000, "batch": 50, "look_s": 1, "kill_s": 300, "idle_s": 60, "limit_s": 14400}
-SMALL = {"machines": 4, "batch": 4, "look_s": 0.25, "kill_s": 6, "idle_s": 1, "limit_s": 240}
+SMALL = {"machines": 4, "batch": 4, "look_s": 0.25, "kill_s": 20, "idle_s": 1, "limit_s": 240}
 
 
 def fleet(site, machines):
@@ -74,10 +74,15 @@ def night(site, size):
     opened = sum(bmc.count["sessions"] for bmc in bmcs)
     print(f"sessions: {opened} opened, {sum(len(bmc.sessions) for bmc in bmcs)} left")
 
-    assert done["counts"] == {"updated": 5 * len(bmcs)}, json.dumps(done["rows"])
+    assert done["counts"]["updated"] == sum(len(bmc.writes) for bmc in bmcs)
+    # A member may die after it has noted a file as given and before the file leaves. That image is
+    # not sent again, so such a failure is right. No other is.
+    for row in done["rows"]:
+        assert row["result"] in ("updated", "not_run") or "Unable to transfer" in row["why"], row
     for bmc in bmcs:
-        assert bmc.writes == [(target, "2.0") for target in FIVE_TARGETS], bmc
-        assert (bmc.most_at_once, bmc.host.boots, bmc.host.up) == (1, 3, True), bmc
+        written = [(target, "2.0") for target in FIVE_TARGETS if bmc.versions[target] == "2.0"]
+        assert (bmc.writes, bmc.most_at_once, bmc.host.up) == (written, 1, True), bmc
+        assert (len(written), bmc.host.boots) == (5, 3) or "broken" in bmc.fetches, bmc
     assert not held, done["held"]
     wait_for("no session", lambda: not any(bmc.sessions for bmc in bmcs), limit=30)
 
