@@ -33,6 +33,7 @@ impl Planted {
         planted.heads(node);
         planted.configuration(node);
         planted.credentials(node);
+        planted.feeds_and_volumes(node);
         planted.certificate(node);
         planted.logins(node);
         planted
@@ -211,6 +212,22 @@ impl Planted {
         let revision = set["result"]["result_revision"].as_u64().unwrap_or(3);
         self.job(node, "config_diff", json!({"from": 1}));
         self.job(node, "config_rollback", json!({"revision": revision, "path": "app/web"}));
+    }
+
+    fn feeds_and_volumes(&mut self, node: &TestNode) {
+        // No job passes the filter, so the feed sends nothing.
+        let hook = format!("https://{}/{}", node.address, self.secret("the address of a chat"));
+        let feed = json!({"name": "ops", "as": "slack", "to": hook, "what": {"users": ["nobody"]}});
+        let volume = json!({"vol_type": "s3", "url": "https://s3.example/fw", "username": "key",
+                            "password": self.secret("the key of a bucket")});
+        for (name, params) in
+            [("feed_set", feed), ("remote_volume_add", volume), ("feed_list", json!({}))]
+        {
+            let done = self.job(node, name, params);
+            assert_eq!(done["result"]["result_code"], 0, "{done}");
+        }
+        let refused = json!({"name": "ops", "secret": self.secret("a refused key of a webhook")});
+        self.job(node, "feed_set", refused);
     }
 
     fn credentials(&mut self, node: &TestNode) {
