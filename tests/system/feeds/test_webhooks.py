@@ -15,8 +15,14 @@ SECRET = f"whsec_{KEY}"
 FAILS = {"argv": ["/bin/sh", "-c", "echo private; echo private >&2; exit 3"]}
 
 
-def trouble(cluster):
-    return wait_for("an error", lambda: cluster.output("feed_list")[0]["error"])
+def trouble(cluster, word=""):
+    """The error of a feed's earlier address may stand for a moment, so a word is awaited."""
+
+    def look():
+        error = cluster.output("feed_list")[0]["error"]
+        return error and word in error.lower() and error
+
+    return wait_for(f"an error with {word!r}", look)
 
 
 def test_a_message_tells_who_did_what_and_why(cluster, feed, receiver, change):
@@ -103,16 +109,22 @@ def test_a_start_of_a_node_is_an_event(cluster, feed, receiver):
 def test_https_takes_the_authority_of_the_receiver(cluster, feed, tmp_path):
     with Receiver(tmp_path) as receiver:
         first = feed(to=receiver.url)
-        assert "certificate" in trouble(cluster).lower()
+        trouble(cluster, "certificate")
         assert not receiver.posts
         feed(authority=(tmp_path / "authority.pem").read_text())
         receiver.about(first)
 
 
+def test_a_changed_address_gets_everything_from_the_change_on(feed, receiver):
+    with Receiver() as other:
+        for current in [receiver, other] * 5:
+            current.about(feed(to=current.url))
+
+
 def test_a_redirect_is_a_failure(cluster, feed, receiver):
     receiver.status = 307
     feed(to=receiver.url)
-    assert "307" in trouble(cluster)
+    trouble(cluster, "answers 307")
     assert not cluster.exec("feed_test", name="ops").ok
     assert {post.path for post in receiver.posts} == {PATH}
 

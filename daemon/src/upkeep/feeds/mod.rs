@@ -131,6 +131,10 @@ async fn send_page(
         sent.store(to, Relaxed);
     }
     for archived in records {
+        // This task is replaced only at the next look. Newer records belong to the new address.
+        if !receiver.is_current(&engine.board.state(), name) {
+            break;
+        }
         let record = serde_json::from_slice(&archived.canonical).unwrap_or_default();
         if receiver.feed.what.keeps(&record) {
             receiver.send(&Message::of(engine, archived.link.index, &record)).await?;

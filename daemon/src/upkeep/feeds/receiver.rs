@@ -11,6 +11,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
+use tiebeam_core::State;
 use tiebeam_core::feed::SECTION;
 use tiebeam_core::tree::sealed_text;
 use tiebeam_jobs::feed::{Feed, Form, feeds};
@@ -28,6 +29,8 @@ pub struct Receiver {
     key: Option<hmac::Key>,
     client: reqwest::Client,
     file: PathBuf,
+    /// Of the feed's entry.
+    revision: Option<u64>,
 }
 
 impl Receiver {
@@ -50,7 +53,19 @@ impl Receiver {
         let client = web::client(&to, feed.authority.as_deref())?
             .redirect(reqwest::redirect::Policy::none());
         let file = engine.data.join(SECTION).join(format!("{name}.jsonl"));
-        Ok(Receiver { feed, to, key, client: client.build().map_err(web::failure)?, file })
+        Ok(Receiver {
+            feed,
+            to,
+            key,
+            client: client.build().map_err(web::failure)?,
+            file,
+            revision: revision(&state, name),
+        })
+    }
+
+    /// Whether the feed was neither changed nor removed since.
+    pub fn is_current(&self, state: &State, name: &str) -> bool {
+        self.revision == revision(state, name)
     }
 
     /// Returns once the receiver has the message.
@@ -128,6 +143,10 @@ impl Receiver {
         file.write_all(line.as_bytes()).await?;
         file.flush().await.and(file.sync_data().await)
     }
+}
+
+fn revision(state: &State, name: &str) -> Option<u64> {
+    state.config.at(&[SECTION, name]).map(|entry| entry.revision())
 }
 
 /// Users write reasons, and `<!channel>` in one would wake everybody.
