@@ -29,15 +29,18 @@ pub struct Before {
 
 /// A full look, for which a silent BMC gets some time.
 pub async fn first_look(machine: &Machine<'_>) -> Result<Seen, JobError> {
-    let wait = Wait::new(machine);
+    let mut silent = None;
     loop {
-        match look::one(machine, Depth::Full).await? {
+        let miss = match look::one(machine, Depth::Full).await? {
             Ok(seen) => return Ok(seen),
-            Err(miss) if look::is_lasting(&miss) || wait.has_lasted(LAG_LOOKS) => {
-                return Err(JobError::Declined(miss.to_string()));
-            }
-            Err(miss) => wait.pause(0, &format!("{}: {miss}", machine.name())).await?,
+            Err(miss) => miss,
+        };
+        // The time counts from the first miss, so that one slow look does not use it up.
+        let wait = *silent.get_or_insert_with(|| Wait::new(machine));
+        if look::is_lasting(&miss) || wait.has_lasted(LAG_LOOKS) {
+            return Err(JobError::Declined(miss.to_string()));
         }
+        wait.pause(0, &format!("{}: {miss}", machine.name())).await?;
     }
 }
 
