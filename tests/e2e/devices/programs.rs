@@ -29,7 +29,9 @@ fn a_dry_run_of_any_act_is_refused_or_sends_nothing() {
         answer
     };
     let previews = [acts("t1"), acts("all")].concat();
-    for declared in tiebeam_jobs::JOBS.iter().map(|job| &job.declaration) {
+    let all = tiebeam_jobs::JOBS.iter().map(|job| &job.declaration);
+    // The dry run of an update is its plan, which the system tests try against BMCs with firmware.
+    for declared in all.filter(|declared| declared.name != "firmware_update") {
         if declared.kind == Kind::Act && previews.iter().all(|(job, _)| *job != declared.name) {
             let refusal = dry(declared.name, &declared.example_values()[0]);
             has(&refusal, RpcError::not_in_this_version("dry_run").to_json());
