@@ -10,9 +10,8 @@ def _recorded(cluster, job_id):
     """A job is answered before its record is final, so the next one could get a lower number."""
 
     def look():
-        return any(
-            row["job"] == job_id and row.get("index") for row in cluster.client.history(limit=5)
-        )
+        rows = cluster.client.history(limit=5)
+        return any(row.get("job") == job_id and row.get("index") for row in rows)
 
     wait_for(f"the record of {job_id}", look, pause=0.03)
     return job_id
