@@ -91,6 +91,7 @@ class _Operations:
             for key, one in {**given, "password_file": password_file}.items()
             if one is not None
         }
+        self._socket: str | None
         found, self._socket = find(os.environ) if urls is None else ({"urls": urls}, None)
         if given.keys() - {"ca"}:
             if self._socket:

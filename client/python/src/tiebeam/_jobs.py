@@ -55,7 +55,7 @@ class _Job(Generic[R]):
     @property
     def __signature__(self) -> inspect.Signature | None:
         is_known, details = self._ask("job_desc", self.__name__) or (False, None)
-        if not is_known:
+        if not is_known or not details:
             return None
         make, parameters, others = inspect.Parameter, [], []
         for declared, default in ((details[1], make.empty), (details[2], None)):
