@@ -49,7 +49,8 @@ fn services_and_commands_under_a_real_systemd() {
 
 fn the_unit_starts_the_daemon(machine: &Machine) {
     let unit = "/etc/systemd/system/tiebeamd.service";
-    machine.run(&["systemd-analyze", "verify", unit]).ok();
+    // Only the package brings the man pages.
+    machine.run(&["systemd-analyze", "verify", "--man=no", unit]).ok();
     eventually("READY=1 was seen", || {
         (machine.property("tiebeamd", "ActiveState") == "active").then_some(())
     });
@@ -354,7 +355,12 @@ fn a_command_that_nobody_watched_is_in_doubt(machine: &Machine) {
 fn the_unprivileged_unit_serves_the_same_folder(machine: &Machine) {
     let unit = "tiebeamd-unprivileged";
     machine
-        .run(&["systemd-analyze", "verify", &format!("/etc/systemd/system/{unit}.service")])
+        .run(&[
+            "systemd-analyze",
+            "verify",
+            "--man=no",
+            &format!("/etc/systemd/system/{unit}.service"),
+        ])
         .ok();
     machine.run(&["systemctl", "start", unit]).ok();
     assert_eq!(machine.property("tiebeamd", "ActiveState"), "inactive", "never both");
