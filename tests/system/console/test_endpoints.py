@@ -78,8 +78,8 @@ def test_a_logout_also_ends_the_token_from_before_a_renewal(cluster, follower):
 
 
 def test_calls_do_not_keep_a_session_alive_and_an_ended_one_does_nothing(make_cluster):
-    cluster = make_cluster(settings={"console.idle_s": 5})
-    [node] = cluster.nodes
+    cluster = make_cluster(3, settings={"console.idle_s": 5})
+    node = cluster.master()
     both = session(node)
     wait_for("the end", lambda: call(node, both, "user_state").status_code == 401, pause=0.5)
     assert change(cluster, node, both) == (401, False)
@@ -188,7 +188,7 @@ def test_the_program_alone_in_an_empty_folder_serves_every_file(
     alone = Path(shutil.copy(program("tiebeamd"), tmp_path)).read_bytes()
     monkeypatch.setenv("TIEBEAM_BIN", str(tmp_path))
     monkeypatch.chdir(tmp_path)
-    [node] = make_cluster(environment={"PATH": tmp_path}).nodes
+    node = make_cluster(3, environment={"PATH": tmp_path}).nodes[-1]
     names = [file.relative_to(SOURCES) for file in SOURCES.rglob("*.*")]
     assert Path("main.js") in names
     for name in names:
