@@ -10,6 +10,16 @@ const BLOCK_CHARS = 256 << 10;
 /** Characters that are kept of each end. */
 const END_CHARS = 16 << 20;
 
+/** @param {string} text @returns {Uint8Array} */
+function fromBase64(text) {
+  const native = Reflect.get(Uint8Array, "fromBase64");
+  if (native) return native(text);
+  const raw = atob(text);
+  const bytes = new Uint8Array(raw.length);
+  for (let at = 0; at < raw.length; at++) bytes[at] = raw.charCodeAt(at);
+  return bytes;
+}
+
 export class Output {
   element = Object.assign(document.createElement("div"), {
     className: "output",
@@ -46,15 +56,18 @@ export class Output {
   /** Reads what is new, for as long as the page shows this output. */
   async read() {
     const box = this.element;
+    const ask = () => call("job_output", [...this.name, this.#from]);
+    /** @type {ReturnType<typeof ask> | undefined} */
+    let ahead;
     while (!this.isComplete && box.isConnected) {
-      const answer = await call("job_output", [...this.name, this.#from]);
+      const answer = await (ahead ?? ask());
       const { piece, next, running } = answer;
-      const raw = atob(piece.base64);
-      const bytes = new Uint8Array(raw.length);
-      for (let at = 0; at < raw.length; at++) bytes[at] = raw.charCodeAt(at);
+      const bytes = fromBase64(piece.base64);
       const follows =
         (running || this.#from > 0) && box.scrollHeight - box.scrollTop - box.clientHeight < 40;
       this.#from += bytes.length;
+      // The member reads the next piece while the page takes this one.
+      if (next !== null) ahead = ask();
       this.isComplete = next === null && !running;
       this.#append(visible(this.#decoder.decode(bytes, { stream: !this.isComplete })));
       if (this.isComplete && this.#from < answer.output_bytes) {
