@@ -1,13 +1,17 @@
 """Short ways to type things, and the forms of lists."""
 
 import csv
+import getpass
 import io
 import json
+import ssl
 
+import httpx
 import pytest
 import tiebeam
 import yaml
 
+from lab.cluster import PASSWORD, PATIENCE, wait_for
 from lab.shell import Shell
 
 
@@ -39,6 +43,11 @@ def test_an_equals_sign_names_a_parameter_unless_it_is_in_a_value(cluster, shell
     cluster.client.config_set("app/x", "before")
     shell(f"exec config_set {words}")
     assert cluster.client.config_get("app/x") == value
+
+
+def test_a_value_keeps_an_o_with_a_format(cluster, shell):
+    shell("exec config_set path: app/cmd value: kubectl get pods -o json")
+    assert cluster.client.config_get("app/cmd") == "kubectl get pods -o json"
 
 
 def test_a_list_is_a_table_on_a_terminal(cluster):
@@ -116,3 +125,20 @@ def test_a_setting_refuses_short_passwords(make_cluster):
             cluster.output(job, params, password="x" * 24)
     assert "bob" not in cluster.connect().exec("user_list").output
     cluster.output("user_create", bob, password="x" * 25)
+
+
+def test_the_output_on_a_dead_node_is_an_error_and_no_last_piece(make_cluster):
+    programs = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
+    cluster = make_cluster(3, settings=programs)
+    node = next(node for node in cluster.nodes if node is not cluster.master())
+    argv = ["/bin/sh", "-c", "echo begun; sleep 300"]
+    job = cluster.start("command_run", argv=argv, nodes=[node.id])
+    wait_for("the output", lambda: "begun" in str(cluster.client.info(job).get("live")))
+    node.kill9()
+    # A client would repeat the call until its time is up.
+    call = {"jsonrpc": "2.0", "id": 1, "method": "job_output", "params": [job, f"run-{node.name}"]}
+    tls = ssl.create_default_context(cafile=cluster.ca_file)
+    with httpx.Client(verify=tls, timeout=PATIENCE, trust_env=False) as plain:
+        answer = plain.post(f"{cluster.master().url}/rpc2", json=call, auth=("admin", PASSWORD))
+    assert "does not answer" in answer.text
+    assert answer.json()["error"]["code"] == tiebeam.TooBusy.code

@@ -80,6 +80,10 @@ def test_a_mistyped_name_reaches_no_other_cluster(sites, shell, monkeypatch):
         found_by_python()
 
 
+def test_a_mistyped_name_does_not_reach_the_address_in_a_variable(sites, shell):
+    assert "labb" in shell(f"--cluster labb {WHERE}", status=2, **sites["prod"].cli_environment())
+
+
 def test_python_takes_the_variables_then_the_login_then_the_socket(sites, shell, monkeypatch):
     if os.geteuid():
         lacking("root, whom the socket lets in")
@@ -109,6 +113,20 @@ def test_a_user_in_the_variables_beats_the_user_of_the_login(sites, shell, monke
         monkeypatch.setenv(name, value)
     with tiebeam.Client() as client:
         assert client.info(client.exec("node_list").job_id)["user"] == "alice"
+
+
+@pytest.mark.parametrize("place", ["login", "variables"])
+def test_python_takes_the_token_file_of_a_variable(sites, shell, monkeypatch, tmp_path, place):
+    cluster, user = sites["prod"], f"robot-{place}"
+    (tmp_path / "token").write_text(cluster.user(user, "exausers").login().token + "\n")
+    if place == "login":
+        shell(login(cluster))
+    else:
+        for name, value in cluster.cli_environment().items():
+            monkeypatch.setenv(name, value)
+    monkeypatch.setenv("TIEBEAM_TOKEN_FILE", str(tmp_path / "token"))
+    with tiebeam.Client() as client:
+        assert client.info(client.exec("node_list").job_id)["user"] == user
 
 
 def test_python_completes_the_names_of_jobs(sites):

@@ -1,6 +1,8 @@
 """Nothing is lost when a receiver fails or a master dies."""
 
+import re
 import secrets
+import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -8,7 +10,8 @@ from pathlib import Path
 import pytest
 from standardwebhooks import Webhook
 
-from lab.cluster import lacking, wait_for
+from lab.cluster import lacking, program, wait_for
+from lab.neighbour import printed_by
 from lab.receiver import Receiver
 
 SECRET = "whsec_" + "abcd" * 8
@@ -102,6 +105,20 @@ def test_each_job_arrives_in_order_while_masters_die(
     print(
         f"{len(jobs)} jobs, {kills} kills, {len(receiver.posts)} posts, {len(by_id)} ids in order"
     )
+
+
+def test_a_restored_cluster_uses_no_id_again(make_cluster, receiver, tmp_path):
+    cluster = make_cluster()
+    [node], backup = cluster.nodes, tmp_path / "backup.tar"
+    passphrase = ["--passphrase-file", cluster.password_file]
+    cluster.output("feed_set", name="ops", to=receiver.url)
+    printed_by(program("tiebeamd"), "backup", "--data", node.data, "--to", backup, *passphrase)
+    node.stop()
+    shutil.rmtree(node.data)
+    node.create("restore", "--from", backup, *passphrase)
+    node.start()
+    job = cluster.connect().config_set("app/x", 1).job_id
+    assert re.fullmatch(r"2-\d+", receiver.about(job)["id"])
 
 
 def test_a_feed_that_nobody_takes_for_an_hour_is_a_problem(make_cluster, receiver, tmp_path):

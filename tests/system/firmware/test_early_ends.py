@@ -39,6 +39,29 @@ def test_after_a_cancel_the_bmc_goes_on_and_the_device_is_held_until_that_is_on_
     assert cluster.result(back["job"]).output["versions"]["PSU"] == "2.0"
 
 
+def test_a_machine_stays_out_while_its_bmc_may_write_without_a_task(site):
+    # The return waits for 60 looks, which must outlast the test's next steps.
+    flash = Flash(site, device={"look_s": 0.2}, task="none")
+    cluster, client = site.cluster, site.cluster.client
+    cluster.output("device_release", devices=flash.device)
+    write = flash.bmc.gate("write")
+    cluster.start("firmware_update", devices=flash.device, unseen=True, no_way_back=True)
+    write.wait()
+    flash.job = next(client.history(name="firmware_flash", limit=1))["job"]
+    client.cancel(flash.job)
+    flash.ends("unknown", writes=1)
+
+    def waiting_return():
+        assert site.held(flash.device)
+        jobs = (record["job"] for record in client.history(name="device_return", limit=1))
+        return [job for job in jobs if "its update may still go on" in str(client.info(job))]
+
+    [back] = wait_for("the progress", waiting_return)
+    write.open()
+    assert cluster.result(back).check().output["versions"]["PSU"] == "2.0"
+    assert not site.held(flash.device)
+
+
 def test_a_cancel_during_the_shutdown_does_not_leave_the_machine_off(site):
     flash = Flash(site, "BIOS")
     shutdown = flash.start_until("restart")

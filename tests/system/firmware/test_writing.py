@@ -24,6 +24,12 @@ def test_every_status_but_2xx_is_a_no(site, status):
     assert len(flash.bmc.posts) == 1
 
 
+def test_a_400_is_a_no_also_after_the_whole_file_was_fetched(site):
+    flash = Flash(site, "BIOS", task="none", rejects="The signature is wrong.")
+    flash.start().ends("failed", writes=0, saying="The signature is wrong")
+    assert (flash.bmc.fetches, flash.host.resets) == ([200], [])
+
+
 @pytest.mark.parametrize(("when", "word"), [("restart", "OnReset"), ("now", "Immediate")])
 def test_a_bmc_that_offers_apply_times_is_told_when(site, when, word):
     flash = Flash(site)
@@ -84,6 +90,17 @@ def test_an_unchanged_version_is_a_failure_whatever_the_task_says(site):
 
 def test_a_third_version_is_indeterminate(site):
     Flash(site, version="1.7").start().ends("unknown", writes=1, saying="1.7")
+
+
+def test_a_failed_task_that_leaves_a_third_version_restarts_nothing(site):
+    flash = Flash(site, "BIOS", fails="The flash does not verify.")
+    write = flash.start_until("write")
+    flash.bmc.items["BIOS"]["Version"] = "1.7"
+    # No look may join the old version with the failed task.
+    flash.goes_on(looks=2)
+    write.open()
+    flash.ends("unknown", writes=1, saying="does not verify")
+    assert flash.host.resets == []
 
 
 def test_a_bmc_that_writes_another_target_ends_it_indeterminate(site):

@@ -10,7 +10,7 @@ from lab.slurm import open_slurm
 
 @pytest.fixture(scope="module")
 def slurm(tmp_path_factory):
-    with open_slurm(tmp_path_factory.mktemp("slurm"), [f"c{n}" for n in range(11)]) as slurm:
+    with open_slurm(tmp_path_factory.mktemp("slurm"), [f"c{n}" for n in range(12)]) as slurm:
         yield slurm
 
 
@@ -65,6 +65,16 @@ def test_what_was_drained_and_held_before_stays_so(fleet, slurm, compute):
     fleet.update().check()
     assert (slurm.state(compute.name), slurm.reason(compute.name)) == ("drained", "ib link flap")
     assert fleet.site.held(compute.name) == before and compute.versions == {"BIOS": "2.0"}
+
+
+def test_a_machine_that_was_not_responding_is_drained_and_resumed(fleet, slurm, compute):
+    def is_out():
+        assert slurm.state(compute.name) == "drained"
+        assert slurm.reason(compute.name).startswith("tiebeam job")
+
+    slurm.down(compute.name, "Not responding")
+    end_update(fleet, compute, "ok", is_out)
+    assert (slurm.state(compute.name), slurm.reason(compute.name)) == ("idle", "none")
 
 
 def test_a_drain_by_a_person_during_the_update_stays(fleet, slurm, compute):

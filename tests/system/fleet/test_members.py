@@ -1,6 +1,7 @@
 """Updating the machines on which the cluster itself runs."""
 
 import pytest
+import tiebeam
 
 from lab.cluster import wait_for
 from lab.fleet import ENDS, counts, end_update
@@ -23,10 +24,6 @@ def whole_cluster(fleet, cluster):
 def suspended(cluster):
     nodes = cluster.client.config_get("nodes")
     return [int(node_id) for node_id, entry in nodes.items() if entry.get("suspended")]
-
-
-def online(cluster):
-    return [int(key) for key, state in cluster.output("node_state").items() if state == "online"]
 
 
 def followers(cluster):
@@ -78,6 +75,33 @@ def test_a_member_that_was_suspended_stays_so(fleet, cluster):
     cluster.output("node_resume", nid=node.id)
 
 
+def test_a_member_whose_daemon_does_not_come_back_stays_out_and_is_named(fleet, cluster):
+    node = followers(cluster)[0]
+    bmc = fleet.machine(["BIOS"], device={"node": node.id, "up_s": 3})
+    starting, job = bmc.gate("boot"), fleet.begin()
+    starting.wait()
+    node.kill9()
+    starting.open()
+    held = str(cluster.result(job).output["held"])
+    assert bmc.name in held and "its daemon does not answer" in held
+    assert fleet.site.held(bmc.name) and suspended(cluster) == [node.id]
+    node.start()
+    cluster.output("device_return", device=bmc.name)
+    assert suspended(cluster) == []
+
+
+def test_a_held_member_cannot_become_another_node(fleet, cluster):
+    node, other = followers(cluster)
+    bmc = fleet.machine(device={"node": node.id})
+
+    def is_refused():
+        with pytest.raises(tiebeam.InvalidParameter, match="a job holds"):
+            cluster.exec("device_set", devices=bmc.name, node=other.id)
+
+    end_update(fleet, bmc, "ok", is_refused)
+    cluster.output("device_set", devices=bmc.name, node=other.id)
+
+
 def test_a_damaged_copy_is_replaced_before_a_bmc_gets_it(fleet, cluster):
     bmc = fleet.machine()
     digest = fleet.client.config_get(f"firmware/images/{fleet.image('PSU', '2.0')}/file/sha256")
@@ -97,7 +121,6 @@ def test_a_member_is_not_restarted_once_the_others_are_no_majority(fleet, cluste
     writing, job = bmc.gate("write"), fleet.begin()
     writing.wait()
     other.kill9()
-    wait_for("its silence", lambda: other.id not in online(cluster), pause=0.3)
     writing.open()
     assert "majority" in cluster.result(job).output["rows"][0]["why"]
     assert bmc.host.resets == []

@@ -2,6 +2,7 @@
 
 import datetime
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import tiebeam
@@ -73,6 +74,47 @@ def test_the_job_of_a_user_who_is_gone_by_then_is_declined(cluster):
     job = defer(cluster, in_seconds(5), caller=leaver)
     cluster.output("user_delete", username="leaver")
     assert cluster.result(job).name == "DECLINED"
+
+
+def moments():
+    """Ever later ones, because on a slow machine a near one may pass before a test's next step."""
+    return map(in_seconds, (3, 12, 48))
+
+
+def test_the_job_of_a_user_whose_password_has_changed_is_declined(cluster):
+    for nth, moment in enumerate(moments()):
+        job = defer(cluster, moment, caller=cluster.user(f"robbed{nth}", "exaadm"))
+        cluster.output("user_passwd", username=f"robbed{nth}", password="known-to-no-thief")
+        if time.time() < moment.timestamp():
+            break
+    result = cluster.result(job)
+    assert result.name == "DECLINED" and "has changed" in result.description
+
+
+def test_a_service_job_is_declined_if_its_label_has_got_another_node(make_cluster):
+    # These nodes run no commands, so systemctl is never called.
+    cluster = make_cluster(3)
+    for nth, moment in enumerate(moments()):
+        cluster.output("node_label", nid=11, set={"rack": nth})
+        params = {"service": "tiebeam-no-such-unit", "nodes": [f"rack={nth}"]}
+        job = defer(cluster, moment, "service_stop", params)
+        cluster.output("node_label", nid=12, set={"rack": nth})
+        if time.time() < moment.timestamp():
+            break
+    result = cluster.result(job)
+    assert result.name == "DECLINED" and "node 12" in result.description
+    assert not cluster.client.info(job).get("commands")
+
+
+def test_a_user_may_defer_a_thousand_jobs(make_cluster):
+    cluster, tomorrow = make_cluster(), in_seconds(86_400)
+    with ThreadPoolExecutor(4) as pool:
+        jobs = list(pool.map(lambda _: defer(cluster, tomorrow), range(1000)))
+    with pytest.raises(tiebeam.InvalidParameter, match="cancel some"):
+        defer(cluster, tomorrow)
+    defer(cluster, tomorrow, caller=cluster.user("other", "exaadm"))
+    cluster.client.cancel(jobs[0])
+    defer(cluster, tomorrow)
 
 
 def test_an_update_that_does_not_get_its_turn_in_the_window_never_begins(fleet, cluster):

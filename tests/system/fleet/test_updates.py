@@ -160,6 +160,21 @@ def test_blades_take_turns_and_their_bmc_is_updated_once(fleet):
     fleet.wait_returned(f"{bmc.name}-Node0", f"{bmc.name}-Node1")
 
 
+def test_blades_that_share_no_row_take_turns_without_naming_each_other(fleet, cluster):
+    bmc = fleet.machine(["Node0.BIOS", "Node1.BIOS"], systems=["Node0", "Node1"])
+    own, neighbour = f"{bmc.name}-Node0", f"{bmc.name}-Node1"
+    writing, job = bmc.gate("write"), fleet.begin(batch=2)
+    writing.wait()
+    [part] = [part for part in fleet.client.info(job)["parts"] if own in part["key"]]
+    record = str(fleet.client.info(part["job"]))
+    assert f"firmware/devices/{own}" in record and neighbour not in record
+    tempt(bmc)
+    assert len([name for name in (own, neighbour) if fleet.site.held(name)]) == 1
+    writing.open()
+    cluster.result(job).check()
+    assert bmc.most_at_once == 1 and [host.boots for host in bmc.hosts] == [1, 1]
+
+
 def test_all_blades_are_held_while_their_bmc_is_updated(fleet, cluster):
     bmc = fleet.machine(["BMC"], systems=["Node0", "Node1"])
     own, neighbour = f"{bmc.name}-Node0", f"{bmc.name}-Node1"

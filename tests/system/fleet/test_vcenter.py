@@ -69,6 +69,14 @@ def test_a_host_that_was_in_maintenance_stays_there(fleet, vcenter, esx):
     assert vcenter.host(esx.name) == {"state": "maintenance", "calls": []}
 
 
+def test_a_held_machine_cannot_become_another_host(fleet, cluster, esx):
+    def is_refused():
+        with pytest.raises(tiebeam.InvalidParameter, match="a job holds"):
+            cluster.exec("device_set", devices=esx.name, host="vc1/another")
+
+    end_update(fleet, esx, "ok", is_refused)
+
+
 def evacuating(fleet, vcenter, esx):
     # The job gives up after 30 looks, which must outlast the test's next step.
     fleet.cluster.output("device_set", devices=esx.name, look_s=0.5)

@@ -88,6 +88,9 @@ class Slurm:
     def drain(self, name, reason):
         self._run("scontrol", "update", f"nodename={name}", "state=drain", f"reason={reason}")
 
+    def down(self, name, reason):
+        self._run("scontrol", "update", f"nodename={name}", "state=down", f"reason={reason}")
+
     @contextlib.contextmanager
     def occupied(self, name):
         """A batch job runs on the machine inside the `with`."""

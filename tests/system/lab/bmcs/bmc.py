@@ -311,6 +311,9 @@ class Bmc:
         self.updates.append(update)
         self.most_at_once = max(self.most_at_once, sum(each.under_way for each in self.updates))
         await self.passes("answer")
+        if update.script.rejects:
+            await asyncio.wait([update.work])
+            return refusal(400, update.script.rejects)
         if update.script.task == "location":
             return Answer(202, None, {"Location": update.task["@odata.id"]})
         return Answer(202, update.task) if update.script.task == "body" else Answer(204)

@@ -22,6 +22,8 @@ class Script:
     # The words with which the task ends badly, and its state then. The old version stays.
     fails: str | None = None
     failed_state: str = "Exception"
+    # The words of a 400, with which the request is answered once the whole file is fetched.
+    rejects: str | None = None
     # The task stays open and asks for a restart, during which the image is written.
     pending: bool = False
     # The task vanishes when the writing begins.
@@ -98,6 +100,8 @@ class Update:
         self.restart = script.restart or image["restart"]
         if self.target not in self.bmc.items:
             self.fail("The image is for no part of this machine.")
+        elif script.rejects:
+            self.fail(script.rejects)
         elif script.pending:
             self.stage = "staged"
             words = "Awaiting a restart of the system to apply the image."
