@@ -3,7 +3,6 @@
 
 use super::{Site, eventually};
 use serde_json::{Value, json};
-use std::time::Duration;
 use tiebeam_tests::crash::damage::CASES;
 use tiebeam_tests::{Login, Options, TestNode, Wire};
 
@@ -34,18 +33,32 @@ fn does_not_vote(site: &mut Site, damaged: usize) {
     site.cluster.master();
 }
 
+/// Waits until a node has synced all records that the master has now.
+#[track_caller]
+fn wait_until_synced(site: &Site, id: u32) {
+    let history = |id: u32, mark: &str| {
+        let params = json!(["node_info", {"params": {"nid": id}, "volatile": true}]);
+        let result = site.cluster.call(&site.cluster.admin(), "job_exec", params).ok()?;
+        result["result_output"]["history"][mark].as_u64()
+    };
+    let newest = eventually("the master's newest record", || {
+        history(11 + site.cluster.master() as u32, "newest")
+    });
+    eventually("a synced history", || history(id, "durable").filter(|durable| *durable >= newest));
+}
+
 fn damaged_and_replaced(what: &str) {
     let options = Options::default();
     let Some(mut site) = Site::start(&options) else { return };
     for number in 0..40 {
         set(&site, &format!("before {number}"));
     }
-    // What the history writes within a second may be one block, and the last one is but a torn tail
-    // if it is damaged: the middle of the file is to lie before it.
-    std::thread::sleep(Duration::from_millis(1_500));
-    set(&site, "in a block behind them");
     let place = site.follower();
     let id = 11 + place as u32;
+    // A spoilt block counts as a torn tail unless a later block says that it was synced.
+    wait_until_synced(&site, id);
+    set(&site, "in a block behind them");
+    wait_until_synced(&site, id);
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
     let case = CASES.iter().find(|case| case.what == what).expect("a case of damage");
     (case.damage)(&site.node(place).data).expect("a folder that can be damaged");
