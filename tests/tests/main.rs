@@ -13,5 +13,6 @@ mod last_admin;
 mod manual;
 mod readme;
 mod security;
+mod simulation;
 mod systemd;
 mod tidy;

@@ -48,8 +48,6 @@ mod queues;
 pub mod script;
 mod shims;
 mod simulation;
-#[cfg(test)]
-mod tests;
 mod transfer;
 mod words;
 mod world;

@@ -1,6 +1,6 @@
 //! A fixed number of seeds holds; a seed is a whole run; every planted fault is caught.
 
-use super::{Pace, Plant, Settings, run};
+use tiebeam_tests::sim::{Pace, Plant, Settings, run, script};
 
 /// Seeds of this test; many more are run by the command.
 const SEEDS: u64 = 300;
@@ -73,14 +73,15 @@ fn the_first_seeds_of_a_cluster_hold() {
 
 /// What catches the faults that only a cluster has, or that it has in another way. The search
 /// begins at a seed that caught the fault, because most seeds do not meet the rare ones.
+/// If this test has become slow, `tiebeam-tests sim --plant NAME --from SEED` finds the new seed.
 const CAUGHT_IN_A_CLUSTER: [(Plant, &[u32], u64); 13] = [
-    (Plant::SkipTermCheck, &[1, 2, 6], 278),
+    (Plant::SkipTermCheck, &[1, 2, 6], 280),
     (Plant::ReadWithoutWait, &[2, 9], 0),
-    (Plant::LeadWithGap, &[20], 161),
+    (Plant::LeadWithGap, &[20], 309),
     (Plant::SpoilHistory, &[11], 0),
     (Plant::ForgetJournal, &[8], 0),
     (Plant::GuessTheEnd, &[6], 0),
-    (Plant::TellBeforeFence, &[6], 469),
+    (Plant::TellBeforeFence, &[6], 531),
     (Plant::DropLogUnasked, &[20], 0),
     (Plant::CountRemoved, &[23], 0),
     (Plant::SeatUnready, &[24], 0),
@@ -113,7 +114,7 @@ fn every_story_is_told_as_it_was() {
     let mut changed = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
-        let told = super::script::retell(&text).unwrap_or_else(|why| panic!("{file:?}: {why}"));
+        let told = script::retell(&text).unwrap_or_else(|why| panic!("{file:?}: {why}"));
         if told != text {
             if write {
                 std::fs::write(&file, &told).unwrap();
