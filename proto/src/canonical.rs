@@ -34,7 +34,7 @@ pub fn of_sorted<T: Serialize>(value: &T) -> Vec<u8> {
     let mut writer = serde_json::Serializer::with_formatter(&mut out, Canonical);
     value.serialize(&mut writer).expect("records have only types that JSON can hold");
     // Keys that a user chose are sorted by code point, which is UTF-16's order but beyond U+FFFF.
-    if out.iter().any(|byte| *byte >= 0xf0) {
+    if !out.is_ascii() && out.iter().any(|byte| *byte >= 0xf0) {
         return to_vec(&serde_json::to_value(value).expect("it was just written"));
     }
     out

@@ -33,13 +33,8 @@ pub fn hash(previous: &Hash, canonical: &[u8]) -> Hash {
 /// The text form, `sha256:` and 64 lower-case hex digits.
 pub fn to_text(hash: &Hash) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut text = String::with_capacity(PREFIX.len() + 64);
-    text.push_str(PREFIX);
-    for byte in hash {
-        text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-        text.push(char::from(DIGITS[usize::from(byte & 15)]));
-    }
-    text
+    let digits = hash.map(|byte| [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+    [PREFIX, std::str::from_utf8(digits.as_flattened()).unwrap_or_default()].concat()
 }
 
 /// Reads the text form; `None` if it is not exactly that.

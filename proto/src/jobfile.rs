@@ -123,7 +123,7 @@ impl Part {
     fn sorted(self, map: &Map<String, Value>) -> Vec<(&str, &Value)> {
         let rank = |key: &str| self.order().iter().position(|known| *known == key);
         let mut pairs: Vec<_> = map.iter().map(|(key, value)| (key.as_str(), value)).collect();
-        pairs.sort_by_key(|(key, _)| (rank(key).unwrap_or(usize::MAX), *key));
+        pairs.sort_by_cached_key(|(key, _)| (rank(key).unwrap_or(usize::MAX), *key));
         pairs
     }
 }

@@ -92,7 +92,7 @@ impl std::fmt::Display for Time {
 
 impl Serialize for Time {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(self)
+        out.serialize_str(std::str::from_utf8(&self.to_bytes()).map_err(serde::ser::Error::custom)?)
     }
 }
 

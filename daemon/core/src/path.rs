@@ -176,7 +176,7 @@ pub(crate) fn is_prefix(above: &str, below: &str) -> bool {
 }
 
 fn escape(name: &str) -> Cow<'_, str> {
-    match name.contains(['~', '/']) {
+    match name.bytes().any(|byte| matches!(byte, b'~' | b'/')) {
         true => name.replace('~', "~0").replace('/', "~1").into(),
         false => name.into(),
     }

@@ -369,8 +369,10 @@ macro_rules! bodies {
                 match self { $(Body::$name(_) => $number,)* }
             }
 
-            fn to_json(&self) -> Vec<u8> {
-                let written = match self { $(Body::$name(inner) => serde_json::to_vec(inner),)* };
+            fn write_json(&self, out: &mut Vec<u8>) {
+                let written = match self {
+                    $(Body::$name(inner) => serde_json::to_writer(out, inner),)*
+                };
                 written.expect("a proposal has only types that JSON can hold")
             }
 
@@ -615,14 +617,15 @@ impl Proposal {
 
     /// The bytes of the entry.
     pub fn encode(&self) -> Vec<u8> {
-        let body = self.body.to_json();
-        let mut out = Vec::with_capacity(HEAD + body.len());
+        // Room for a usual job. Raft keeps entries in memory, so the rest is given back.
+        let mut out = Vec::with_capacity(2048);
         out.push(FORMAT);
         out.extend_from_slice(&self.body.number().to_le_bytes());
         out.extend_from_slice(&self.header.wall.0.to_le_bytes());
         out.extend_from_slice(&self.header.elapsed_us.to_le_bytes());
         out.extend_from_slice(&self.header.proposer.to_le_bytes());
-        out.extend_from_slice(&body);
+        self.body.write_json(&mut out);
+        out.shrink_to_fit();
         out
     }
 

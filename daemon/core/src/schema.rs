@@ -104,7 +104,7 @@ fn sections_of(changed: &str, new: &Tree) -> Vec<String> {
 }
 
 fn children(tree: &Tree, section: &str) -> BTreeMap<String, Arc<Node>> {
-    tree.get(&path(&[section]))
+    tree.at(&[section])
         .and_then(|node| {
             node.as_map().map(|map| {
                 map.iter().map(|(name, node)| (name.to_string(), node.clone())).collect()
@@ -225,9 +225,16 @@ pub fn schema_of(tree: &Tree, at: &Path) -> Vec<(Path, Value)> {
         .collect()
 }
 
+fn has_schemas(tree: &Tree) -> bool {
+    tree.at(&["schemas"]).and_then(|node| node.as_map()).is_some_and(|map| !map.is_empty())
+}
+
 fn check_app(tree: &Tree, changes: &[Change]) -> Result<(), Violation> {
-    if tree.get(&path(&["app"])).is_some_and(|node| node.as_map().is_none()) {
+    if tree.at(&["app"]).is_some_and(|node| node.as_map().is_none()) {
         return Err(violation(&path(&["app"]), "the section must be a map"));
+    }
+    if !has_schemas(tree) {
+        return Ok(());
     }
     let mut schemas = BTreeMap::new();
     for change in changes {

@@ -12,14 +12,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// What is known of one connection.
 #[derive(Debug)]
 pub struct Activity {
     now: Mutex<Now>,
-    changed: Notify,
     /// Longest wait without a request.
     idle: Duration,
     /// Longest time from the first byte of a head to its last; `None` for HTTP/2, where a byte
@@ -38,7 +36,7 @@ impl Activity {
     /// A connection that begins now, without a request.
     pub fn new(idle: Duration, head: Option<Duration>) -> Arc<Activity> {
         let now = Now { open: 0, idle_since: Instant::now(), head_since: None };
-        Arc::new(Activity { now: Mutex::new(now), changed: Notify::new(), idle, head })
+        Arc::new(Activity { now: Mutex::new(now), idle, head })
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Now) -> T) -> T {
@@ -52,7 +50,6 @@ impl Activity {
             now.open += 1;
             now.head_since = None;
         });
-        self.changed.notify_one();
         Open(Arc::clone(self))
     }
 
@@ -62,16 +59,12 @@ impl Activity {
     }
 
     fn bytes_arrived(&self) {
-        let began = self.head.is_some()
-            && self.change(|now| {
-                let begins = now.open == 0 && now.head_since.is_none();
-                if begins {
-                    now.head_since = Some(Instant::now());
+        if self.head.is_some() {
+            self.change(|now| {
+                if now.open == 0 {
+                    now.head_since.get_or_insert_with(Instant::now);
                 }
-                begins
             });
-        if began {
-            self.changed.notify_one();
         }
     }
 
@@ -98,16 +91,14 @@ impl Activity {
     /// Resolves when no request was open for `idle` from now on, or a head came for too long.
     pub async fn idle_for(&self, idle: Duration) {
         let from = Instant::now();
+        // No limit both begins and ends within such a sleep, so no request has to wake this task.
+        let shortest = self.head.map_or(idle, |head| head.min(idle));
         loop {
+            let now = Instant::now();
             match self.deadline(idle, from) {
-                None => self.changed.notified().await,
-                Some(end) if end <= Instant::now() => return,
-                Some(end) => {
-                    tokio::select! {
-                        () = tokio::time::sleep_until(end) => {}
-                        () = self.changed.notified() => {}
-                    }
-                }
+                Some(end) if end <= now => return,
+                Some(end) => tokio::time::sleep_until(end.min(now + shortest)).await,
+                None => tokio::time::sleep_until(now + shortest).await,
             }
         }
     }
@@ -123,7 +114,6 @@ impl Drop for Open {
             now.open = now.open.saturating_sub(1);
             now.idle_since = Instant::now();
         });
-        self.0.changed.notify_one();
     }
 }
 

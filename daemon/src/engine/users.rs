@@ -37,7 +37,7 @@ fn named_by(certificate: &ClientCertificate, cluster_id: &str) -> Option<String>
 
 fn account(state: &State, name: &str) -> Option<Account> {
     let credential_revision = state.credential_revision(name)?;
-    let id = state.config.value(&State::user_path(name)?.child("id"));
+    let id = state.config.at(&["users", name, "id"]).map(|id| id.to_value());
     let credential = state.credentials.get(name);
     Some(Account {
         name: name.to_owned(),

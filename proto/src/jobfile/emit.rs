@@ -203,7 +203,10 @@ impl Emitter {
 
     fn quoted(&mut self, text: &str) {
         self.out.push('"');
-        for letter in text.chars() {
+        let is_special = |byte| !matches!(byte, b' '..=b'~') || matches!(byte, b'"' | b'\\');
+        let (simple, rest) = text.split_at(text.bytes().position(is_special).unwrap_or(text.len()));
+        self.out.push_str(simple);
+        for letter in rest.chars() {
             match letter {
                 '"' => self.out.push_str("\\\""),
                 '\\' => self.out.push_str("\\\\"),

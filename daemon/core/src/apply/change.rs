@@ -8,7 +8,7 @@ use crate::permit::Permits;
 use crate::proposal::{Read, Write};
 use crate::schema::{self, Violation};
 use crate::state::{Credential, State};
-use crate::tree::{Node, Tree};
+use crate::tree::Tree;
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -189,13 +189,10 @@ impl State {
 /// The topmost path at which setting `at` shows: maps that are made on the way are a part of the
 /// change, or undoing it would leave them behind.
 fn shows_at(config: &Tree, at: &Path) -> Path {
-    let is_map = |path: &Path| config.get(path).is_some_and(|node| matches!(**node, Node::Map(_)));
-    let mut top = Path::root();
+    let (mut top, mut node) = (Path::root(), Some(config.root()));
     for name in at.names() {
-        if !is_map(&top) {
-            break;
-        }
-        top = top.child(&name);
+        let Some(map) = node.and_then(|node| node.as_map()) else { break };
+        (top, node) = (top.child(&name), map.get(&name));
     }
     top
 }

@@ -8,10 +8,14 @@ use super::format::{HEAD_BYTES, HEAD_OFFSETS, Head, RECORDS_START};
 use super::scan::segment_path;
 use crate::seams::{Disk, DiskError, FileId, OpenMode, Rng};
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// Zeros written and synced per step of preparation: a group that comes meanwhile waits for one
 /// step, about a millisecond.
 const FILL_BYTES: usize = 1 << 20;
+/// Zeros per write. Linux caches a file in folios as large as its writes, and ext4 walks all blocks
+/// of a folio at each later append and sync.
+static ZEROS: [u8; 16 << 10] = [0; _];
 /// Spares kept; more are removed.
 const SPARES_MAX: usize = 2;
 
@@ -101,8 +105,7 @@ impl Supply {
         };
         let left = self.segment_bytes - filling.filled;
         let part = left.min(FILL_BYTES as u64);
-        let filled = disk
-            .write_at(filling.file, filling.filled, &vec![0; part as usize])
+        let filled = write_zeros(disk, filling.file, filling.filled..filling.filled + part)
             .and_then(|()| disk.sync(filling.file));
         if let Err(error) = filled {
             // Begun anew with the next step: after a failed sync nothing is known of the file. On a
@@ -150,12 +153,7 @@ impl Supply {
         bytes: u64,
     ) -> Result<Prepared, DiskError> {
         let filling = self.begin(disk)?;
-        let mut filled = 0;
-        while filled < bytes {
-            let part = (bytes - filled).min(FILL_BYTES as u64);
-            disk.write_at(filling.file, filled, &vec![0; part as usize])?;
-            filled += part;
-        }
+        write_zeros(disk, filling.file, 0..bytes)?;
         self.promote(disk, rng, filling.file, &filling.path, false)?;
         self.take(disk, rng)
     }
@@ -223,4 +221,11 @@ impl Supply {
         self.next_sequence += 1;
         Ok(())
     }
+}
+
+fn write_zeros<D: Disk>(disk: &mut D, file: FileId, range: Range<u64>) -> Result<(), DiskError> {
+    let end = range.end;
+    range
+        .step_by(ZEROS.len())
+        .try_for_each(|at| disk.write_at(file, at, &ZEROS[..ZEROS.len().min((end - at) as usize)]))
 }

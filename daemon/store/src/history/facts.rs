@@ -136,9 +136,18 @@ struct SeenResult {
 impl Facts {
     /// Reads them from a record's canonical JSON.
     pub fn of(canonical: &[u8]) -> Facts {
-        let Ok(seen) = serde_json::from_slice::<Seen>(canonical) else {
-            return Facts::default();
-        };
+        // One check of the whole is cheaper than the parser's check of each text.
+        let seen =
+            std::str::from_utf8(canonical).ok().and_then(|text| serde_json::from_str(text).ok());
+        seen.map(Facts::of_seen).unwrap_or_default()
+    }
+
+    /// The facts of a record that is parsed already.
+    pub fn of_value(record: &Value) -> Facts {
+        Seen::deserialize(record).map(Facts::of_seen).unwrap_or_default()
+    }
+
+    fn of_seen(seen: Seen) -> Facts {
         let stages = seen.stages.as_ref();
         let committed = stages.and_then(|stages| stages.committed);
         let time = seen.time.unwrap_or_default();

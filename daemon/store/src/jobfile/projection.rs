@@ -22,6 +22,7 @@ use super::folder::{Folder, Limits, days, files_of, remove_day};
 use super::lines::{Lines, days_to};
 use super::render;
 use crate::history::{Facts, History, HistoryError, HistoryHandle, JobId, Linked, Subject};
+use serde_json::Value;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -30,6 +31,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use tiebeam_proto::record::ChainLink;
 use tiebeam_proto::time::Time;
 
 /// Niceness of the thread.
@@ -479,9 +481,12 @@ impl<'a> Worker<'a> {
             Ok(None) | Err(HistoryError::Damaged { .. }) => return Ok(()),
             Err(error) => return Err(io_error(error)),
         };
-        let facts = Facts::of(&record.canonical);
+        let parsed = render::value(&record.canonical);
+        // A record may be nested too deep to be parsed whole.
+        let facts =
+            if parsed.is_null() { Facts::of(&record.canonical) } else { Facts::of_value(&parsed) };
         match facts.subject {
-            Subject::Job(id) => self.write_job(id, &record, &facts),
+            Subject::Job(id) => self.write_job(id, &parsed, &record.link, &facts),
             Subject::Addendum(id) => self.write_again(&history, id),
             Subject::Audit | Subject::Tree | Subject::Other => Ok(()),
         }
@@ -490,12 +495,13 @@ impl<'a> Worker<'a> {
     fn write_job(
         &mut self,
         id: JobId,
-        record: &tiebeam_proto::record::Archived,
+        record: &Value,
+        link: &ChainLink,
         facts: &Facts,
     ) -> io::Result<()> {
         let addenda = self.start.history.addenda(&id.to_string()).map_err(io_error)?;
         let path = self.folder.file(id, Time(facts.begun).date());
-        self.folder.write(&path, &render::of_record(record, &addenda))?;
+        self.folder.write(&path, &render::of_parsed(record, link, &addenda))?;
         self.dirty = true;
         self.metrics.written.fetch_add(1, Relaxed);
         Ok(())
@@ -508,7 +514,7 @@ impl<'a> Worker<'a> {
         };
         let facts = Facts::of(&record.canonical);
         if self.folder.file(id, Time(facts.begun).date()).exists() {
-            self.write_job(id, &record, &facts)?;
+            self.write_job(id, &render::value(&record.canonical), &record.link, &facts)?;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 use crate::history::{History, HistoryError};
 use serde_json::Value;
 use tiebeam_proto::jobfile;
-use tiebeam_proto::record::Archived;
+use tiebeam_proto::record::{Archived, ChainLink};
 
 /// The text of an archived job with its addenda; `None` if the history has no such job.
 ///
@@ -20,8 +20,12 @@ pub fn of_job(history: &History, id: &str) -> Result<Option<String>, HistoryErro
 
 /// The text of a record with its place in the chain and what became known later.
 pub fn of_record(record: &Archived, addenda: &[Archived]) -> String {
+    of_parsed(&value(&record.canonical), &record.link, addenda)
+}
+
+pub(super) fn of_parsed(record: &Value, link: &ChainLink, addenda: &[Archived]) -> String {
     let addenda: Vec<Value> = addenda.iter().map(|addendum| value(&addendum.canonical)).collect();
-    jobfile::render(&value(&record.canonical), &addenda, Some(&record.link))
+    jobfile::render(record, &addenda, Some(link))
 }
 
 /// The text of a job that is not archived yet: without `chain`.
@@ -30,6 +34,6 @@ pub fn unarchived(record: &Value) -> String {
 }
 
 /// What apply archived is JSON; anything else is shown as an empty record with its place.
-fn value(canonical: &[u8]) -> Value {
-    serde_json::from_slice(canonical).unwrap_or_default()
+pub(super) fn value(canonical: &[u8]) -> Value {
+    serde_json::from_str(std::str::from_utf8(canonical).unwrap_or_default()).unwrap_or_default()
 }
