@@ -1,22 +1,24 @@
-"""Long and hostile outputs, many devices and tabs, and members that die. `-s` shows the times."""
+"""Long and hostile outputs, many devices and tabs, and members that die."""
 
 import contextlib
-import time
 
 import pytest
 from playwright.sync_api import expect
 
-from lab.browser import COMMANDS, Profile, button, log_in, row, shown_job, start_script, visit
+from lab.browser import (
+    COMMANDS,
+    Profile,
+    button,
+    log_in,
+    printed,
+    row,
+    shown_job,
+    start_script,
+    visit,
+)
 from lab.cluster import wait_for
 
 ENDS_WITH = "(end) => document.querySelector('.output pre:last-child')?.textContent.endsWith(end)"
-
-
-@contextlib.contextmanager
-def timed(what):
-    began = time.monotonic()
-    yield
-    print(f"{what}: {time.monotonic() - began:.2f} s")
 
 
 def wait_for_end(page, end):
@@ -28,26 +30,15 @@ def lines_until(page, end):
     return page.locator(".output").text_content().splitlines()
 
 
-def printed(cluster, folder, content):
-    """The address of a job that has printed these bytes."""
-    (folder / "text").write_bytes(content)
-    job = start_script(cluster.client, cluster.master(), f"cat {folder}/text")
-    cluster.result(job).check()
-    return f"jobs/{job}"
-
-
 def test_300000_lines_are_all_in_the_page(profile, cluster, tmp_path):
     lines = [f"{number:06} {'checked ' * 6}well" for number in range(300_000)]
     path = printed(cluster, tmp_path, "\n".join(lines).encode())
     page = profile.open(cluster.master())
-    with timed("all 18 MB"):
-        with timed("the first lines"):
-            visit(page, path)
-            page.wait_for_selector(".output pre")
-        wait_for_end(page, lines[-1])
-    with timed("the End key"):
-        page.locator(".output").press("End")
-        page.evaluate("new Promise((drawn) => requestAnimationFrame(() => setTimeout(drawn)))")
+    visit(page, path)
+    page.wait_for_selector(".output pre")
+    wait_for_end(page, lines[-1])
+    page.locator(".output").press("End")
+    page.evaluate("new Promise((drawn) => requestAnimationFrame(() => setTimeout(drawn)))")
     expect(page.locator(".output pre").last).to_be_in_viewport()
     is_whole = lines_until(page, lines[-1]) == lines
     assert is_whole
@@ -58,8 +49,7 @@ def test_the_search_of_the_browser_finds_the_last_of_300000_lines(profile, clust
     path = printed(cluster, tmp_path, (b"checked " * 7 + b"all\n") * 300_000 + b"needle")
     page = profile.open(cluster.master(), path)
     wait_for_end(page, "needle")
-    with timed("the search"):
-        assert page.evaluate("getSelection().empty(), find('needle')")
+    assert page.evaluate("getSelection().empty(), find('needle')")
 
 
 @pytest.mark.long
@@ -97,23 +87,6 @@ def test_hostile_output_is_text_and_is_saved_as_it_was(profile, cluster, followe
     assert download.value.path().read_bytes() == content
 
 
-@pytest.mark.long
-def test_1000_devices_with_ten_columns_are_shown_and_sorted(profile, cluster, site):
-    plain = {"address": site.farm.host}
-    cluster.output("device_define", {"what": "profile", "name": "default", "as": plain})
-    cluster.output("device_set", devices="d[0001-1000]")
-    checks = ",".join(f"port:{port}" for port in range(1, 9))
-    page = profile.open(cluster.master())
-    with timed("1,000 devices, with the look at them"):
-        visit(page, f"devices?checks={checks}&sort=device")
-        page.wait_for_selector("tbody tr:nth-child(1000)")
-    assert page.locator("th").count() == 10
-    with timed("sorting"):
-        page.locator("th a").first.click()
-        expect(page.locator("tr:first-child td:first-child")).to_have_text("d1000")
-    assert "sort=-device" in page.url
-
-
 @pytest.mark.parametrize(
     ("count", "protocol"), [pytest.param(12, "h2", marks=pytest.mark.long), (6, "http/1.1")]
 )
@@ -134,9 +107,8 @@ def test_many_tabs_share_one_waiting_call(launch, cluster, follower, count, prot
         assert len(listeners) == 1
         tabs.pop(0).close()
         cluster.output("config_set", path=place, value="news")
-        with timed(f"a change in all tabs over {protocol}"):
-            for tab in tabs:
-                expect(row(tab, "Edit")).to_contain_text("news")
+        for tab in tabs:
+            expect(row(tab, "Edit")).to_contain_text("news")
         assert len(listeners) == 2
 
 

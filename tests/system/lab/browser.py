@@ -92,3 +92,11 @@ def preview_and_start(page, state="ok"):
 
 def start_script(client, node, script):
     return client.start("command_run", {"argv": ["/bin/sh", "-c", script], "nodes": [node.id]})
+
+
+def printed(cluster, folder, content):
+    """The address of a job that has printed these bytes."""
+    (folder / "text").write_bytes(content)
+    job = start_script(cluster.client, cluster.master(), f"cat {folder}/text")
+    cluster.result(job).check()
+    return f"jobs/{job}"

@@ -66,6 +66,8 @@ export function devices(place) {
   const refusals = new Map();
   /** @type {any} */
   let status;
+  /** All that each row in the page was drawn from. @type {string[]} */
+  let drawn = [];
   /** @param {string} key @param {any} row */
   const cell = (key, row) => {
     if (key === "device")
@@ -79,17 +81,21 @@ export function devices(place) {
       ...status.columns.filter((/** @type {string} */ key) => key !== "reason" && key !== "advice"),
       "reason",
     ];
+    const [before, all] = [drawn, sorted(status.rows, query.sort)];
+    drawn = all.map((row) => JSON.stringify([keys, row, refusals.get(advised(row))]));
     return html`<div class="row">
         ${Object.entries(status.counts).map(
           ([state, count]) => html`<span>${count} ${word(state)}</span>`,
         )}
+        <button @click=${place.refresh}>Look again</button>
       </div>
       ${card(
         "",
         table(
           keys.map((key) => ({ ...heading(place, key), cell: (row) => cell(key, row) })),
-          sorted(status.rows, query.sort),
+          all,
           "There is no device.",
+          (at) => drawn[at] === before[at],
         ),
       )}
       <div class="row">

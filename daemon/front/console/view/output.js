@@ -28,6 +28,7 @@ export class Output {
   });
   isComplete = false;
   #from = 0;
+  #wasLive = false;
   #decoder = new TextDecoder();
   #block = document.createElement("pre");
   #lines = 0;
@@ -63,8 +64,9 @@ export class Output {
       const answer = await (ahead ?? ask());
       const { piece, next, running } = answer;
       const bytes = fromBase64(piece.base64);
-      const follows =
-        (running || this.#from > 0) && box.scrollHeight - box.scrollTop - box.clientHeight < 40;
+      this.#wasLive ||= Boolean(running);
+      // Asking for a height makes the browser lay the page out.
+      const follows = this.#wasLive && box.scrollHeight - box.scrollTop - box.clientHeight < 40;
       this.#from += bytes.length;
       // The member reads the next piece while the page takes this one.
       if (next !== null) ahead = ask();

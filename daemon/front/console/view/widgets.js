@@ -1,20 +1,22 @@
 // The small parts that pages share.
 
 import { address, go } from "../address.js";
-import { html, nothing } from "../lib/lit-html.js";
+import { html, noChange, nothing } from "../lib/lit-html.js";
 import { visible } from "./json.js";
 
-const TONES = Object.entries({
+const WORDS = {
   good: "ok up online updated ready returned",
   bad: "failed indeterminate hung bad silent refused down offline problem",
   doubtful: "declined cancelled timeout conflict unknown partly off drained draining suspended",
   busy: "running waiting open master joining",
-});
+};
+const TONES = new Map(
+  Object.entries(WORDS).flatMap(([tone, words]) => words.split(" ").map((one) => [one, tone])),
+);
 
 /** A text, coloured if it is a state or an outcome. @param {string} text */
 export function word(text) {
-  const [tone] =
-    TONES.find(([, words]) => words.split(" ").includes(text.replace(/\*$/, ""))) ?? [];
+  const tone = TONES.get(text.replace(/\*$/, ""));
   return tone ? html`<span class="badge ${tone}">${text}</span>` : visible(text);
 }
 
@@ -37,8 +39,13 @@ export const notice = (tone, text) => html`<p class="notice ${tone}">${prose(vis
  * @typedef {{head: unknown, cell: (row: any) => unknown, wide?: boolean, sort?: string}} Column
  */
 
-/** @param {Column[]} columns @param {any[]} rows @param {string} [empty] */
-export function table(columns, rows, empty = "Nothing.") {
+/**
+ * @param {Column[]} columns
+ * @param {any[]} rows
+ * @param {string} [empty]
+ * @param {(at: number) => boolean} [isDrawn] whether the page shows this row already
+ */
+export function table(columns, rows, empty = "Nothing.", isDrawn = () => false) {
   if (!rows.length) return html`<p class="dim">${empty}</p>`;
   const width = (/** @type {Column} */ column) => (column.wide ? "wide" : nothing);
   return html`<div class="scroll" tabindex="0">
@@ -54,11 +61,12 @@ export function table(columns, rows, empty = "Nothing.") {
         </tr>
       </thead>
       <tbody>
-        ${rows.map(
-          (row) =>
-            html`<tr>
-              ${columns.map((column) => html`<td class=${width(column)}>${column.cell(row)}</td>`)}
-            </tr>`,
+        ${rows.map((row, at) =>
+          isDrawn(at)
+            ? noChange
+            : html`<tr>
+                ${columns.map((column) => html`<td class=${width(column)}>${column.cell(row)}</td>`)}
+              </tr>`,
         )}
       </tbody>
     </table>
