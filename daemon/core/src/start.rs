@@ -10,6 +10,8 @@ use tiebeam_proto::time::Time;
 pub const WITHIN_S: u64 = 3600;
 /// How long a job waits for its turn at most: a year.
 pub const TURN_US: u64 = 365 * crate::act::DAY_US;
+/// Deferred jobs of one user. Such jobs stay in State, whose room all users share.
+pub const DEFERRED_MAX: usize = 1000;
 
 /// When a job may begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +24,9 @@ pub struct Start {
     pub lasts_us: u64,
     /// Whether the job waits for a device that is taken, where an act would be declined.
     pub is_patient: bool,
+    /// The revision of the user's entry at the call. A deferred job ends with the user's tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credential_revision: Option<u64>,
 }
 
 /// The master's word that the time of a deferred job has come. Apply compares no wall clock.

@@ -208,11 +208,11 @@ impl<F: Faults> Admitted<F> {
             term,
             deadline_us: deadline_s.saturating_mul(1_000_000),
             submitted: self.submitted,
-            start: self.start(deadline_s),
+            start: self.start(state, deadline_s),
         }
     }
 
-    fn start(&self, deadline_s: u64) -> Option<Start> {
+    fn start(&self, state: &State, deadline_s: u64) -> Option<Start> {
         let (not_before, is_patient) = (self.kwargs.not_before, self.declaration.is_patient);
         let within_s = self.kwargs.start_within_s.unwrap_or(start::WITHIN_S);
         let within_us = not_before.map_or(start::TURN_US, |_| within_s * 1_000_000);
@@ -222,6 +222,7 @@ impl<F: Faults> Admitted<F> {
             within_us,
             lasts_us,
             is_patient,
+            credential_revision: not_before.and(state.credential_revision(&self.user)),
         })
     }
 

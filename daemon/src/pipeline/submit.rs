@@ -15,6 +15,7 @@ use tiebeam_core::State;
 use tiebeam_core::admit::Kwargs;
 use tiebeam_core::declaration::{Declaration, Params, Principal, Way};
 use tiebeam_core::proposal::{Body, Submission};
+use tiebeam_core::start::DEFERRED_MAX;
 use tiebeam_executor::faults::Sound;
 pub use tiebeam_executor::submit::Started;
 use tiebeam_executor::submit::{self, Again, Answered, Attempts, Caller, Declined};
@@ -130,6 +131,7 @@ async fn start_admitted(engine: &Arc<Engine>, admitted: Admitted) -> Result<Star
         &admitted.call.params,
     )?;
     check_room(engine, admitted.job.declaration.kind)?;
+    check_deferred(&state, &admitted.call)?;
     let engine = engine.clone();
     let task = tokio::spawn(async move { run(&engine, admitted).await });
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
@@ -335,6 +337,15 @@ async fn one_entry(
             Again::Plan => engine.metrics.replans.inc(),
         };
     }
+}
+
+fn check_deferred(state: &State, call: &submit::Admitted) -> Result<(), RpcError> {
+    let own = state.deferred.iter().filter(|job| *state.jobs[*job].record.user == *call.user);
+    if call.kwargs.not_before.is_some() && own.count() >= DEFERRED_MAX {
+        let text = format!("{DEFERRED_MAX} of your jobs wait for their time; cancel some");
+        return Err(RpcError::invalid("not_before", text));
+    }
+    Ok(())
 }
 
 /// Proposes; `None` if the plan was stale.

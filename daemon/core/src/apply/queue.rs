@@ -8,6 +8,7 @@ use crate::start::Enqueue;
 use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
+use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, Stage};
 
 impl State {
@@ -60,15 +61,24 @@ impl State {
             return Answer::Done;
         }
         if self.jobs[&job].start.is_some_and(|start| late_us > start.within_us) {
-            return self
-                .apply_cancel(entry, &Cancel { job, user: String::new(), time, late: true });
+            return self.end_late(entry, job, time);
         }
         let job = self.take_waiting(job);
-        if let Some(why) = self.in_the_way(&job) {
+        let (user, then) =
+            (&job.record.user, job.start.and_then(|start| start.credential_revision));
+        let is_changed = then.is_some() && then != self.credential_revision(user);
+        let changed =
+            is_changed.then(|| format!("the user {user} has changed since the call; call again"));
+        if let Some(why) = changed.or_else(|| self.in_the_way(&job)) {
             return self.decline(entry, job, why, time);
         }
         self.queue(entry, job, late_us);
         Answer::Done
+    }
+
+    /// Ends a job that has missed its time to start.
+    fn end_late(&mut self, entry: &mut Entry, job: u64, time: Time) -> Answer {
+        self.apply_cancel(entry, &Cancel { job, user: String::new(), time, late: true })
     }
 
     pub(super) fn apply_schedule(&mut self, entry: &mut Entry, schedule: &Schedule) -> Answer {
@@ -77,9 +87,7 @@ impl State {
         }
         let job = &self.jobs[&schedule.job];
         if job.start.is_some() && job.deadline_us < self.clock_us {
-            let Schedule { job, time } = *schedule;
-            return self
-                .apply_cancel(entry, &Cancel { job, user: String::new(), time, late: true });
+            return self.end_late(entry, schedule.job, schedule.time);
         }
         let mut job = self.take_waiting(schedule.job);
         let allowed = self.may(&job.record.user, &job.needs).map(|rule| self.right(rule));

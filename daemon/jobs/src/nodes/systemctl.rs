@@ -113,11 +113,25 @@ pub(crate) fn wish(run: &Run, key: String, node: u32, argv: &[&str]) -> CommandW
 pub(crate) async fn act(run: Run, verb: &'static str) -> Result<Value, JobError> {
     let nodes = select::select_nodes(&run, "nodes")?;
     let service = run.text("service").and_then(unit).unwrap_or_default();
+    check_locked(&run, &service, &nodes)?;
     let each = |node: u32| {
         let (run, service) = (run.clone(), service.clone());
         Box::pin(async move { act_on(&run, node, &service, verb).await }) as _
     };
     on_nodes(&run, &nodes, Batches::of(&run, nodes.len()), each).await
+}
+
+/// A deferred job has the locks of its call, and labels may name other nodes by now.
+fn check_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
+    let state = run.world().newest();
+    let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
+    let has = |node| deferred.is_none_or(|job| job.locks.contains(&Lock::service(service, node)));
+    match nodes.iter().find(|node| !has(None) && !has(Some(**node))) {
+        Some(node) => Err(JobError::Declined(format!(
+            "node {node} was not among `nodes` at the call; call again"
+        ))),
+        None => Ok(()),
+    }
 }
 
 async fn act_on(run: &Run, node: u32, service: &str, verb: &str) -> End {
