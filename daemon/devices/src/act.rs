@@ -112,6 +112,8 @@ pub enum Draining {
 
 /// What the reasons of Tiebeam's drains begin with; the job's id follows.
 pub const DRAIN_MARK: &str = "tiebeam job ";
+/// Slurm's reason for a silent node. Slurm may lift this one by itself, so it is no drain.
+pub const NOT_RESPONDING: &str = "Not responding";
 /// What the output of a change begins with that has left somebody else's reason alone.
 pub const REASON_KEPT: &str = "Slurm keeps its reason: ";
 

@@ -246,6 +246,10 @@ pub trait World: Send + Sync {
     fn node_facts(&self, node: u32) -> Value;
     /// `online`, `offline`, `joining`; a suspended node is told from the configuration.
     fn node_state(&self, node: u32) -> &'static str;
+    /// Whether a node has spoken after this cluster time. A dead node stays `online` for a moment.
+    fn is_heard_since(&self, _node: u32, _since_us: u64) -> bool {
+        true
+    }
     /// When a node booted, if known, as RFC 3339.
     fn node_booted(&self, node: u32) -> Option<String>;
     /// Health of the cluster as this node sees it: `{"ok": bool, …}`.

@@ -5,7 +5,7 @@ use crate::{child, expiry};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::act::{DRAIN_MARK, Draining, REASON_KEPT};
+use tiebeam_devices::act::{DRAIN_MARK, Draining, NOT_RESPONDING, REASON_KEPT};
 use tiebeam_devices::cell::{self, Fault, Miss};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::order::{Finding, Surveyed};
@@ -43,11 +43,11 @@ pub async fn change(change: Draining, node: &str, ours: &str) -> Done {
     let found = found.ok_or_else(|| Fault::Failed.because("Slurm has no such node"))?;
     let is_restart = |reason: &str| {
         reason.starts_with(DRAIN_MARK)
-            || ["Not responding", "Node unexpectedly rebooted"].contains(&reason)
+            || [NOT_RESPONDING, "Node unexpectedly rebooted"].contains(&reason)
     };
     let mark = format!("Reason={ours}");
     let update: &[&str] = match (change, found.value(&Check::Reason).as_str()) {
-        (Draining::Drain, None) => &["State=DRAIN", &mark],
+        (Draining::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &mark],
         (Draining::Undrain, Some(reason)) if reason == ours => &["State=UNDRAIN"],
         (Draining::Resume, Some(reason)) if is_restart(reason) => &["State=RESUME"],
         (_, None) => return Ok(true),

@@ -101,8 +101,13 @@ async fn start(program: &Path, folder: &Path) -> io::Result<Child> {
     // A probe that was killed has left files of ssh behind.
     let _ = tokio::fs::remove_dir_all(folder).await;
     tokio::fs::create_dir_all(folder).await?;
+    spawn(program, SURVEY, folder)
+}
+
+/// Starts a probe for one kind of work, with pipes to both ends. The probe dies with its handle.
+pub fn spawn(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
     let mut command = Command::new(program);
-    command.arg0("tiebeamd").args([ARGUMENT, SURVEY]).current_dir(folder);
+    command.arg0("tiebeamd").args([ARGUMENT, work]).current_dir(folder);
     command.env_clear().envs(environment()).stdin(Stdio::piped()).stdout(Stdio::piped());
     command.kill_on_drop(true).spawn()
 }

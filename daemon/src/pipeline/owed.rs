@@ -4,7 +4,7 @@
 use super::submit;
 use crate::engine::Engine;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
@@ -27,7 +27,7 @@ enum Debt {
 
 /// Looks until the node stops.
 pub async fn settle(engine: Arc<Engine>) {
-    let (mut debts, mut read_at) = (Vec::new(), [None; 2]);
+    let (mut debts, mut read_at) = (BTreeSet::new(), [None; 2]);
     let mut paying: BTreeMap<Debt, AbortOnDropHandle<()>> = BTreeMap::new();
     while engine.rest(LOOK_EVERY).await {
         let state = engine.board.state();
@@ -58,12 +58,12 @@ pub async fn settle(engine: Arc<Engine>) {
     }
 }
 
-fn debts_of(state: &State) -> Vec<Debt> {
+fn debts_of(state: &State) -> BTreeSet<Debt> {
     let below = |path: &[&str]| {
         state.config.at(path).and_then(|node| node.as_map()).into_iter().flat_map(|map| map.iter())
     };
-    let returns = below(&["devices"]).filter_map(|(device, _)| {
-        let job = state.config.at(&["devices", device, "held"])?.text("job")?.to_owned();
+    let returns = below(&["devices"]).filter_map(|(device, entry)| {
+        let job = entry.as_map()?.get("held")?.text("job")?.to_owned();
         Some(Debt::Return { device: device.to_string(), job })
     });
     let expiries = below(&["firmware", "snapshots"]).filter_map(|(snapshot, entry)| {

@@ -236,6 +236,13 @@ impl World for JobWorld {
         self.engine.cluster.node_state(node)
     }
 
+    fn is_heard_since(&self, node: u32, since_us: u64) -> bool {
+        let passed = Duration::from_micros(self.clock_us().saturating_sub(since_us));
+        let raft_id = self.newest().members.get(&node).map(|member| member.raft_id);
+        let ago = raft_id.and_then(|raft_id| self.engine.cluster.heard_within(raft_id));
+        node == self.engine.identity.node_id || ago.is_some_and(|ago| ago < passed)
+    }
+
     fn node_booted(&self, node: u32) -> Option<String> {
         health::node(&self.engine, node)["booted"].as_str().map(str::to_owned)
     }

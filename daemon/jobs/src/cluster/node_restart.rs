@@ -78,11 +78,14 @@ async fn runs(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
 
 /// Waits a moment for the other voters. One or two voters cannot restart without a pause.
 async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
-    let world = run.world();
+    let (world, since_us) = (run.world(), run.world().clock_us());
     for _ in 0..HEAR_LOOKS {
         let voters = Vec::from_iter(world.newest().voters().map(|(voter, _)| voter));
         let stays = |other: &&u32| {
-            **other != node && world.node_state(**other) == "online" && world.caught_up(**other)
+            **other != node
+                && world.node_state(**other) == "online"
+                && world.caught_up(**other)
+                && world.is_heard_since(**other, since_us)
         };
         if voters.len() < 3 || voters.iter().filter(stays).count() > voters.len() / 2 {
             return Ok(());

@@ -43,6 +43,12 @@ fn edited(state: &State, params: &Params, edit: Edit) -> Result<(Registry, Edite
     let mut registry = Registry::of(&state.config);
     let edited = edit(&mut registry, params)?;
     registry.check()?;
+    for (name, entry) in &registry.devices {
+        let is_moved = |field: &&str| moves_held(state, name, field, &entry[field]);
+        if let Some(field) = ["host", "node"].into_iter().find(is_moved) {
+            return Err(RpcError::invalid(field, format!("a job holds {name}; see device_return")));
+        }
+    }
     // A master of an older version could not read an entry with these fields.
     let mut entries = registry.devices.values().chain(registry.profiles.values());
     let new = |entry: &Value| {
@@ -113,4 +119,11 @@ pub(super) fn check_room(devices: usize, fields: &Value) -> Result<(), RpcError>
     }
     let error = RpcError::invalid("devices", "the configuration has no room for so many entries");
     Err(error.hint("put the fields that devices share into a profile"))
+}
+
+/// Whether a new `host` or `node` would make `device_return` bring the wrong thing back.
+pub(crate) fn moves_held(state: &State, name: &str, field: &str, new: &Value) -> bool {
+    !new.is_null()
+        && state.config.at(&["devices", name, "held", "job"]).is_some()
+        && state.config.at(&["devices", name, field]).is_some_and(|old| old.to_value() != *new)
 }

@@ -6,7 +6,7 @@ use super::{members, rules};
 use crate::JobError;
 use crate::devices::survey;
 use serde::{Deserialize, Serialize};
-use tiebeam_devices::act::{DRAIN_MARK, Draining, Step};
+use tiebeam_devices::act::{DRAIN_MARK, Draining, NOT_RESPONDING, Step};
 use tiebeam_devices::cell::{Fault, Miss};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::order::{Question, Survey};
@@ -28,7 +28,7 @@ pub(crate) struct Seat {
     node: String,
     /// Slurm's word.
     pub state: String,
-    /// A node has a reason for as long as it takes no new jobs.
+    /// Whether a reason keeps new jobs away until somebody lifts that reason.
     pub has_reason: bool,
 }
 
@@ -54,7 +54,10 @@ pub(crate) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, M
         member,
         node: node.clone(),
         state,
-        has_reason: found.value(&Check::Reason).is_string(),
+        has_reason: found
+            .value(&Check::Reason)
+            .as_str()
+            .is_some_and(|reason| reason != NOT_RESPONDING),
     })
 }
 

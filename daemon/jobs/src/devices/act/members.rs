@@ -88,6 +88,21 @@ pub(crate) fn check_majority(machine: &Machine<'_>, gone: &[u32]) -> Result<(), 
     )))
 }
 
+/// As [`check_majority`], but only voters count that speak from now on.
+pub(crate) async fn hear_majority(machine: &Machine<'_>) -> Result<(), JobError> {
+    let (world, since_us) = (machine.run.world(), machine.run.world().clock_us());
+    let check = || {
+        let state = world.newest();
+        let voters = state.voters().map(|(node, _)| node);
+        check_majority(
+            machine,
+            &Vec::from_iter(voters.filter(|node| !world.is_heard_since(*node, since_us))),
+        )
+    };
+    machine.hear(|| check().is_ok()).await;
+    machine.go_on().and(check())
+}
+
 /// Takes the lock `nodes`, and hands the master's place over if the device has it.
 pub(crate) async fn take_turn(machine: &Machine<'_>) -> Result<(), JobError> {
     if at_stake(machine).is_none() {
@@ -105,8 +120,7 @@ pub(crate) async fn take_turn(machine: &Machine<'_>) -> Result<(), JobError> {
             false => world.acquire(lock[0].clone()).await?,
         }
     }
-    machine.hear(|| check_majority(machine, &[]).is_ok()).await;
-    machine.go_on().and(check_majority(machine, &[]))?;
+    hear_majority(machine).await?;
     leave_office(machine).await
 }
 

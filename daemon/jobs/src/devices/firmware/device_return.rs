@@ -8,17 +8,19 @@ use super::options::{self, CALL, DEVICE};
 use super::service::{self, STALL_LOOKS};
 use super::wait::Wait;
 use crate::devices::act::call::Call;
-use crate::devices::act::drain;
 use crate::devices::act::machine::{ASIDE, Machine, Sent};
+use crate::devices::act::{drain, members};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_devices::act::{Draining, Power, Step};
 use tiebeam_devices::firmware::inventory::Depth;
 use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, DARK_LOOKS};
 use tiebeam_devices::hold::{Hold, Undo};
+use tiebeam_proto::Outcome;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -33,7 +35,7 @@ pub(crate) static JOB: Job = Job {
             Param::may("after", Type::JobId, "only if the hold is that of this job"),
         ],
         examples: &[r#"{"device": "web-04"}"#],
-        locks: options::service_locks,
+        locks: |state, params| options::service_locks(state, params, Lock::read),
         state_check: |state, _, params| options::device(state, params).map(drop),
         deadline_s: Some(86_400),
         ..options::ACT
@@ -85,6 +87,9 @@ async fn until_rested(
         if machine.call.is_forced {
             return Err(JobError::Declined(why));
         }
+        if wait.has_lasted(DARK_LOOKS) {
+            return Err(JobError::Failed(why));
+        }
         wait.pause(0, &tell(&why)).await?;
     }
     let (wait, was) = (Wait::new(machine), hold.was.as_deref());
@@ -107,6 +112,13 @@ async fn until_rested(
                     None if was == Some("up") && !machine.sight().await?.is_up() => {
                         "it is not up".to_owned()
                     }
+                    None if hold.undo.contains(&Undo::Node)
+                        && was != Some("off")
+                        && is_missed(machine) =>
+                    {
+                        "its daemon does not answer".to_owned()
+                    }
+                    None if may_go_on(machine) => "its update may still go on".to_owned(),
                     None => return Ok(Some(versions(&seen))),
                 }
             }
@@ -116,6 +128,23 @@ async fn until_rested(
         }
         wait.pause(0, &tell(&why)).await?;
     }
+}
+
+/// Whether a flash has just ended unknown. No look shows a write without a task, or a shutdown that
+/// has begun. The time is one look shorter than the wait for rest, so that wait outlasts it.
+fn may_go_on(machine: &Machine<'_>) -> bool {
+    let world = machine.run.world();
+    let lasts_us = u64::from(DARK_LOOKS - 1) * machine.device.entry.look_ms() * 1000;
+    world.newest().acts_on(machine.name()).last().is_some_and(|act| {
+        act.aim.verb == "firmware"
+            && act.outcome == Outcome::Indeterminate
+            && world.clock_us() < act.ended_us + lasts_us
+    })
+}
+
+/// Whether the machine is a member whose daemon does not answer.
+fn is_missed(machine: &Machine<'_>) -> bool {
+    members::at_stake(machine).is_some_and(|node| machine.run.world().node_state(node) != "online")
 }
 
 async fn undo(machine: &Machine<'_>, step: Undo) -> Result<(), JobError> {
@@ -156,7 +185,7 @@ async fn until_host(machine: &Machine<'_>, serves: bool) -> Result<(), JobError>
             }
             _ => return Ok(()),
         };
-        if wait.has_lasted(STALL_LOOKS) {
+        if wait.has_lasted(STALL_LOOKS) || machine.call.is_forced && !serves {
             return Err(JobError::Failed(why));
         }
         wait.pause(50, &format!("{}: {why}", machine.name())).await?;

@@ -9,6 +9,7 @@ use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::lock::Lock;
 use tiebeam_devices::firmware::image::Component;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError};
@@ -23,10 +24,10 @@ pub(crate) static JOB: Job = Job {
         params: &options::with_handed_down::<12>(&[
             DEVICE,
             Param::must("rows", Type::List, "rows of a plan: {target, image, component, from}"),
-            Param::may("neighbours", Type::Lines, "the other devices behind its BMC"),
+            Param::may("neighbours", Type::Lines, "the devices that share a row with it"),
         ]),
         examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
-        locks: options::service_locks,
+        locks: |state, params| options::service_locks(state, params, Lock::write),
         precheck: |params| rows(params).and(options::check(params)),
         state_check: |state, _, params| options::device(state, params).map(drop),
         deadline_s: Some(WEEK_S),

@@ -97,10 +97,13 @@ pub fn device(state: &State, params: &Params) -> Result<(Registry, Device), RpcE
 }
 
 /// The locks of a job that takes `device` and its `neighbours` out of service, or brings it back.
-pub fn service_locks(state: &State, params: &Params) -> Vec<Lock> {
-    let own = device(state, params).map(|(_, device)| device.target.name);
+/// Blades take turns by a lock `on_bmc`, which tells no permit's holder the names of other blades.
+pub fn service_locks(state: &State, params: &Params, on_bmc: fn(String) -> Lock) -> Vec<Lock> {
+    let (own, bmc) =
+        device(state, params).ok().map(|(_, one)| (one.target.name, one.target.bmc)).unzip();
     let names = own.into_iter().chain(given::texts(params, "neighbours"));
-    names.map(|name| Lock::write(format!("firmware/devices/{name}"))).collect()
+    let bmc = bmc.flatten().map(|bmc| on_bmc(format!("firmware/bmcs/{}", bmc.address)));
+    names.map(|name| Lock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
 }
 
 /// Seconds for one image on one target.

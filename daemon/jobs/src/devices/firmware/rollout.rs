@@ -165,12 +165,13 @@ impl Rollout<'_> {
         let bmc = |name: &String| Some(&self.devices.get(name)?.target.bmc.as_ref()?.address);
         let is_near =
             |other: &&String| *other != name && bmc(other).is_some() && bmc(other) == bmc(name);
-        let neighbours = Vec::from_iter(self.devices.keys().filter(is_near));
         let rows = Vec::from_iter(self.rows[name].iter().filter(|row| row.is_ready()));
         // A permit for one blade does not reach what that blade shares with others.
         let is_shared = rows.iter().any(|row| row.shared);
+        let neighbours =
+            Vec::from_iter(self.devices.keys().filter(|other| is_shared && is_near(other)));
         let mut permits = permits(self.run, &[name]).unwrap_or_default();
-        for other in neighbours.iter().filter(|_| is_shared) {
+        for other in &neighbours {
             permits
                 .retain(|id| self::permits(self.run, &[other]).is_some_and(|all| all.contains(id)));
         }

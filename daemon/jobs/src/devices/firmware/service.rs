@@ -64,8 +64,8 @@ async fn prepare(machine: &Machine<'_>) -> Result<Hold, JobError> {
         wait.pause(0, &format!("{}: {why}", machine.name())).await.and(go_on(machine))?;
     }
     decline_if(rules::of_bmc(&flash::first_look(machine).await?, run.params()))?;
-    machine.hear(|| members::check_majority(machine, &[]).is_ok()).await;
-    go_on(machine).and(members::check_majority(machine, &[]))?;
+    let majority = members::hear_majority(machine).await;
+    go_on(machine).and(majority)?;
     members::leave_office(machine).await?;
     let mut undo = BTreeSet::new();
     if machine.device.entry.scheduler.is_some()

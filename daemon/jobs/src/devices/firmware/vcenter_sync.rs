@@ -4,7 +4,7 @@
 
 use super::options;
 use crate::devices::tally::Tally;
-use crate::devices::{given, survey};
+use crate::devices::{edit, given, survey};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
@@ -50,6 +50,11 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
                 let (at, link) =
                     (path(&["devices", device]), json!(format!("{name}/{}", host.name)));
                 if registry.devices[device]["host"] == link {
+                    tally.note("kept", device);
+                } else if edit::moves_held(&run.state(), device, "host", &link) {
+                    run.warn(format!(
+                        "{device} is {link}, but keeps its link while a job holds it"
+                    ));
                     tally.note("kept", device);
                 } else {
                     run.revision_at(&at);

@@ -95,9 +95,13 @@ async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, 
         let step = Step::Update(Update::Withdraw { task });
         let answer = machine.send("withdraw", (step, RESTORING), machine.actor()).await?;
         if answer.sent == Sent::All {
-            return Ok(JobError::Failed(format!(
-                "{why}; the task that waited in the BMC is deleted"
-            )));
+            let text = format!("{why}; the task that waited in the BMC is deleted");
+            let is_going_down = is_stopped && operation.may_be_off;
+            return Ok(if is_going_down {
+                JobError::Indeterminate(text)
+            } else {
+                JobError::Failed(text)
+            });
         }
         // The deletion is only sent for a task that waits.
         let receipt = operation::receipt(&answer);

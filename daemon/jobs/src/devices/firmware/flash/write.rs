@@ -118,6 +118,10 @@ impl Sending {
             return Ok((watched, Next::Watch));
         }
         let given = machine.decided(&format!("given-{nth}"), self.close(operation)).await?;
+        // Some BMCs fetch and check the file within the request. Only a 5xx leaves a doubt then.
+        if matches!((&watched.0, self.receipt.status), (Written::Refused(_), Some(400..500))) {
+            return Ok((watched, Next::GiveUp));
+        }
         if watched.0.next(given) == Next::Watch {
             watched =
                 machine.decided(&format!("watched-{nth}"), self.watch(operation, false)).await?;
@@ -159,6 +163,15 @@ impl Sending {
                     .await?;
                 quiet = operation.wait();
                 continue;
+            }
+            if let Some(task) = self.own(tasks).filter(|task| task.phase == Phase::Failed)
+                && let Some(Runs::Other(what)) = operation.runs(&seen)
+            {
+                // The flash may be half written, and the machine might not survive a restart.
+                return Err(JobError::Indeterminate(format!(
+                    "{what}; the BMC says: {}",
+                    task.said
+                )));
             }
             let unchanged = [Runs::Old, Runs::New(operation.before.item.version.clone())];
             let has_changed = operation.runs(&seen).is_some_and(|runs| !unchanged.contains(&runs));
