@@ -23,6 +23,9 @@ pub struct Message {
 impl Message {
     fn new(engine: &Engine, (id, kind): (String, &str), mut data: Value, title: &str) -> Message {
         let cluster = &engine.board.state().cluster.name;
+        // A restored cluster uses the numbers of records again.
+        let incarnation = engine.board.state().cluster.incarnation;
+        let id = if incarnation > 1 { format!("{incarnation}-{id}") } else { id };
         let page = data["job"].as_str().map_or("history".to_owned(), |job| format!("jobs/{job}"));
         data["url"] =
             json!(format!("https://{}/console/{page}", engine.settings.load().advertised()));

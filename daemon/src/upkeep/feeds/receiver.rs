@@ -140,8 +140,13 @@ impl Receiver {
         tokio::fs::create_dir_all(self.file.with_file_name("")).await?;
         let mut file =
             tokio::fs::File::options().create(true).append(true).open(&self.file).await?;
-        file.write_all(line.as_bytes()).await?;
-        file.flush().await.and(file.sync_data().await)
+        let before = file.metadata().await?.len();
+        let written = file.write_all(line.as_bytes()).await.and(file.flush().await);
+        if written.is_err() {
+            // The next try must not continue half a line.
+            file.set_len(before).await?;
+        }
+        written.and(file.sync_data().await)
     }
 }
 
