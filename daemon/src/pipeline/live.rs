@@ -86,12 +86,17 @@ pub async fn here(engine: &Engine, wanted: &Wanted) -> Option<Live> {
     Some(Live { output_bytes: tail.offset, output: text_of(&tail.bytes) })
 }
 
-/// What a running command has printed from an offset on; nothing if its node does not answer.
-pub async fn piece(engine: &Engine, node: u32, (job, key): (&str, &str), from: u64) -> Vec<u8> {
+/// What a running command has printed from an offset on; `None` if its node does not answer.
+pub async fn piece(
+    engine: &Engine,
+    node: u32,
+    (job, key): (&str, &str),
+    from: u64,
+) -> Option<Vec<u8>> {
     if node != engine.identity.node_id {
-        let member = engine.board.state().members.get(&node).map_or(0, |member| member.raft_id);
+        let member = engine.board.state().members.get(&node)?.raft_id;
         let request = ask::get(format!("/printed/{job}/{key}/{from}"));
-        return engine.cluster.ask(member, request, 3 * NODE_WAIT).await.unwrap_or_default().into();
+        return engine.cluster.ask(member, request, 3 * NODE_WAIT).await.ok().map(Into::into);
     }
     let mut piece = Vec::new();
     while piece.len() < PIECE_BYTES
@@ -100,7 +105,7 @@ pub async fn piece(engine: &Engine, node: u32, (job, key): (&str, &str), from: u
     {
         piece.extend(tail.bytes);
     }
-    piece
+    Some(piece)
 }
 
 /// The text of a part of an output: it may begin within a character, and end within one.

@@ -137,7 +137,8 @@ async fn answer(engine: Arc<Engine>, from: PeerId, request: Request<Incoming>) -
         (&Method::POST, ["survey"]) => survey(&engine, from, &body).await,
         (&Method::GET, ["printed", job, key, at]) if engine.cluster.follows(from.raft_id) => {
             let (own, at) = (engine.identity.node_id, at.parse().unwrap_or(0));
-            plain(StatusCode::OK, crate::pipeline::live::piece(&engine, own, (job, key), at).await)
+            let piece = crate::pipeline::live::piece(&engine, own, (job, key), at).await;
+            plain(StatusCode::OK, piece.unwrap_or_default())
         }
         (&Method::POST, ["life"]) if engine.cluster.follows(from.raft_id) => {
             let life = crate::pipeline::restart::here(&engine, &String::from_utf8_lossy(&body));

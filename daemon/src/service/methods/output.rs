@@ -39,6 +39,8 @@ async fn job_output(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
     };
     if command.result == "open" && record.outcome.is_none() {
         let piece = live::piece(&engine, command.node, (&record.job, &command.name), from).await;
+        let silent = || format!("node {}, where the command runs, does not answer", command.node);
+        let piece = piece.ok_or_else(|| RpcError::new(ErrorCode::TooBusy, silent()))?;
         let end = from.saturating_add(piece.len() as u64);
         let next = (piece.len() >= live::PIECE_BYTES).then_some(end);
         let piece = json!({BASE64_KEY: STANDARD.encode(piece)});
