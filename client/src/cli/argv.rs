@@ -8,9 +8,7 @@
 //! opened: `argv: [/bin/sh, -c, date]`.
 
 use super::failure::Failure;
-use super::listing::Format;
 use super::words::{is_key_word, is_within_value};
-use clap::ValueEnum;
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -88,7 +86,7 @@ fn split(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<Strin
         let is_json = word == "-j" || word == "--json";
         let is_value = is_within_value(&inline)
             || inline.last().is_some_and(|last| is_key_word(last)) && !is_json
-            || continues_value(&word, &inline, rest.as_slice());
+            || continues_value(&word, &inline);
         if is_value || !word.starts_with('-') {
             inline.push(word);
             continue;
@@ -134,11 +132,9 @@ fn option(word: &str, known: &[&clap::Command]) -> Option<Takes> {
     Some(takes(argument, !letters.as_str().is_empty()))
 }
 
-/// Scripts have `-o` among the words of a value, so there it is an option only before a format.
-fn continues_value(word: &str, inline: &[String], rest: &[String]) -> bool {
-    let has_pairs = inline.iter().any(|word| is_key_word(word) || word.contains(": "));
-    let has_format = rest.first().is_some_and(|next| Format::from_str(next, false).is_ok());
-    word.starts_with("-o") && has_pairs && !(word == "-o" && has_format)
+/// Scripts have `-o` among the words of a value, so only `--output` is an option there.
+fn continues_value(word: &str, inline: &[String]) -> bool {
+    word.starts_with("-o") && inline.iter().any(|word| is_key_word(word) || word.contains(": "))
 }
 
 #[cfg(test)]

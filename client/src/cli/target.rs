@@ -102,11 +102,11 @@ impl Surroundings {
         let socket = named.or_else(|| Some(PathBuf::from(SOCKET)).filter(|path| path.exists()));
         let mut file =
             login_file(options)?.map_or(Ok(ClientFile::default()), |path| read_file(&path))?;
-        // `tiebeam logout` removes it. A call without a login is told to log in.
-        // A mistyped name must not fall back to the cluster of the local socket.
+        // A mistyped name must not fall back to the cluster of the variables or the local socket.
         if let Some(name) = cluster(options)
             && file.url.is_empty()
-            && named_urls(options, &variables).is_empty()
+            && options.url.is_empty()
+            && (options.cluster.is_some() || named_urls(options, &variables).is_empty())
         {
             let hint = format!("tiebeam login NAME --cluster {name} --url URL --ca FILE");
             return Err(Failure::usage_hint(
@@ -118,6 +118,7 @@ impl Surroundings {
         if options.cluster.is_some() && !file.url.is_empty() {
             variables.clear();
         }
+        // `tiebeam logout` removes the token. A call without a login is told to log in.
         file.token_file = file.token_file.filter(|path| path.exists());
         let named = options.ca.clone().or_else(|| variables.get("CA").map(PathBuf::from));
         let both = named.as_ref().zip(file.ca.as_ref());

@@ -50,8 +50,9 @@ class StartOptions(TypedDict, total=False):
     reason: str
     """Why this is done; kept in the record."""
     not_before: str
-    start_within_s: float
     """RFC 3339 time until which the job waits."""
+    start_within_s: float
+    """The job ends with a timeout if it cannot begin so soon after `not_before`."""
     deadline_s: float
     """The cluster stops the job if it has not finished in this time."""
     confirm_within_s: float

@@ -20,7 +20,11 @@ def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
         ValueError: Neither variables, nor a login, nor a socket name a cluster.
     """
     if environ.get("TIEBEAM_URL") or environ.get("TIEBEAM_DEV"):
-        return arguments_from_environment(environ), None
+        found = arguments_from_environment(environ)
+        if token_file := environ.get("TIEBEAM_TOKEN_FILE"):
+            found.pop("password_file", None)
+            found["token"] = Path(token_file).read_text(encoding="utf-8")
+        return found, None
     home = Path(environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "tiebeam"
     cluster = environ.get("TIEBEAM_CLUSTER")
     file = (home / "clusters" / cluster if cluster else home) / "client.yaml"
@@ -37,9 +41,10 @@ def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
 
 def _overridden(kept: dict[str, list[str]], environ: Mapping[str, str]) -> dict[str, list[str]]:
     """Variables outweigh the kept login, whose secrets are never sent for another user."""
-    names = {key: f"TIEBEAM_{key.upper()}" for key in ("ca", "user", "password_file")}
+    secrets = {"password_file", "token_file"}
+    names = {key: f"TIEBEAM_{key.upper()}" for key in ("ca", "user", *secrets)}
     given = {key: [environ[name]] for key, name in names.items() if environ.get(name)}
-    if "password_file" in given or given.get("user", kept.get("user")) != kept.get("user"):
+    if given.keys() & secrets or given.get("user", kept.get("user")) != kept.get("user"):
         kept = {key: kept[key] for key in ("url", "members", "ca", "user") if key in kept}
     return {**kept, **given}
 
