@@ -15,7 +15,7 @@ use child::{Running, Signals};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -142,6 +142,9 @@ pub fn dev(asked: &Dev) -> Result<ExitCode, DevError> {
     let folder = folder(asked)?;
     let password = folder.path.join("password");
     let mut cluster = Cluster { nodes: Vec::new(), password, folder, signals };
+    if std::io::stderr().is_terminal() {
+        eprintln!("starting a cluster in {}", cluster.folder.path.display());
+    }
     cluster.bring_up(asked).inspect_err(|error| cluster.folder.keep_for(error))?;
     let json_file = cluster.write_json()?;
     cluster.print_hints(asked, &json_file);
