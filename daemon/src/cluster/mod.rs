@@ -421,12 +421,10 @@ impl Cluster {
         }
     }
 
-    /// The same before this process ends at once.
-    pub fn say_why_and_wait(&self, why: &str) {
+    /// The same before this process ends at once. Returns the time that the words need to leave.
+    pub fn say_last_words(&self, why: &str) -> Duration {
         self.say_why(why);
-        if !self.others().is_empty() {
-            std::thread::sleep(WORDS_WAIT);
-        }
+        if self.others().is_empty() { Duration::ZERO } else { WORDS_WAIT }
     }
 
     /// What each member has durably in its history, as it said, and `own` of this node.

@@ -173,9 +173,7 @@ fn tell_of_the_start(engine: &Arc<Engine>) {
     tell::event(engine, seen(engine, "started", last.word(), text));
     let cluster = Arc::downgrade(&engine.cluster);
     crate::state::before_a_stop(move |why| {
-        if let Some(cluster) = cluster.upgrade() {
-            cluster.say_why_and_wait(why);
-        }
+        cluster.upgrade().map_or(Duration::ZERO, |cluster| cluster.say_last_words(why))
     });
 }
 

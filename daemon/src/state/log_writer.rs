@@ -115,7 +115,7 @@ fn carry_out(log: &mut Log<DataDisk>, work: ToLog, raft: &Sender<ToRaft>) -> boo
                 let why = report::chain(&error);
                 tracing::error!(why, "the log cannot be written: nothing is acknowledged");
                 // The raft thread halts the node.
-                super::note_cause(format!("its log cannot be written: {why}"));
+                super::tell_cause(format!("its log cannot be written: {why}"));
                 let _ = raft.send(ToRaft::PersistFailed);
                 false
             }

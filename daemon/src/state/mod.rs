@@ -25,6 +25,7 @@ use crate::home::last_run;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::proposal::Proposal;
 use tiebeam_proto::report;
@@ -81,18 +82,23 @@ pub fn or_stop<T>(what: impl FnOnce() -> String, work: impl FnOnce() -> T) -> T 
 
 /// Tells the other members why this node ends.
 static FAREWELL: OnceLock<Farewell> = OnceLock::new();
-type Farewell = Box<dyn Fn(&str) + Send + Sync>;
+type Farewell = Box<dyn Fn(&str) -> Duration + Send + Sync>;
 
 /// Has `tell` called with the reason before this process ends because it cannot go on.
-pub fn before_a_stop(tell: impl Fn(&str) + Send + Sync + 'static) {
+/// `tell` returns the time that its words need to leave.
+pub fn before_a_stop(tell: impl Fn(&str) -> Duration + Send + Sync + 'static) {
     // It is called once, at the start.
     let _ = FAREWELL.set(Box::new(tell));
 }
 
-/// Notes why this node is about to stop. The first cause counts: the others follow from it.
-fn note_cause(why: String) -> &'static str {
-    static CAUSE: OnceLock<String> = OnceLock::new();
-    CAUSE.get_or_init(|| why)
+/// Tells the members why this node is about to stop. The first cause counts: the others follow from
+/// it. The words leave before a failing master hands over, so its heir knows why it leads.
+fn tell_cause(why: String) -> &'static (String, Duration) {
+    static CAUSE: OnceLock<(String, Duration)> = OnceLock::new();
+    CAUSE.get_or_init(|| {
+        let wait = FAREWELL.get().map_or(Duration::ZERO, |tell| tell(&why));
+        (why, wait)
+    })
 }
 
 /// Ends the process because this node cannot go on. The reason is the last line of its log.
@@ -103,9 +109,9 @@ pub fn stop_the_node(what: &str, why: &dyn std::error::Error) -> ! {
     let _ = writeln!(std::io::stderr(), "tiebeamd: {what}: {why}: this node stops");
     static SAID: std::sync::Once = std::sync::Once::new();
     SAID.call_once(|| {
-        let why = note_cause(format!("{what}: {why}"));
+        let (why, wait) = tell_cause(format!("{what}: {why}"));
         last_run::note_failed(why);
-        FAREWELL.get().into_iter().for_each(|tell| tell(why));
+        std::thread::sleep(*wait);
     });
     std::process::exit(70);
 }
