@@ -51,7 +51,7 @@ def test_a_busy_bmc_is_asked_three_times_at_most(site):
 def test_a_task_that_has_not_begun_is_waited_for(site, state):
     flash = Flash(site, "BMC", state=state)
     write = flash.start_until("write")
-    flash.goes_on(looks=5)
+    flash.goes_on(looks=12)
     assert flash.bmc.count["bmc_resets"] == 0
     write.open()
     flash.ends("updated", writes=1)
