@@ -5,7 +5,7 @@ import hashlib
 import pytest
 from tiebeam import ResultCode
 
-from lab.bmcs.tree import UPDATES
+from lab.bmcs.tree import TASKS, UPDATES
 from lab.flash import Flash
 
 
@@ -85,6 +85,15 @@ def test_an_open_update_task_of_somebody_else_is_named_and_left_alone(site):
     flash.bmc.add_task("Pending", "Firmware Update: RAID")
     flash.start().ends("declined", writes=0, saying="Firmware Update: RAID")
     assert flash.bmc.deleted == []
+
+
+def test_an_open_update_task_is_seen_in_a_long_list_that_has_the_newest_first(site):
+    flash = Flash(site)
+    for _ in range(20):
+        flash.bmc.add_task("Completed")
+    flash.bmc.add_task("Running", "Firmware Update: RAID")
+    flash.bmc.tree[TASKS]["Members"].reverse()
+    flash.start().ends("declined", writes=0, saying="Firmware Update: RAID")
 
 
 def test_a_bmc_that_stays_silent_is_declined(site):

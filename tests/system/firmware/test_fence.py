@@ -85,6 +85,13 @@ def test_a_bmc_that_never_fetches_has_failed_after_three_attempts(site):
     assert len({post["ImageURI"] for post in flash.bmc.posts}) == 3
 
 
+def test_a_bmc_that_completes_with_a_part_of_the_file_is_not_asked_again(site):
+    # The version shows only after a restart, so nothing but the task tells of the write.
+    flash = Flash(site, "BIOS", only_first=1000)
+    flash.start().ends("updated", writes=1)
+    assert (len(flash.bmc.posts), flash.bmc.fetches) == (1, [206])
+
+
 def lost_request(site):
     """A job whose request the BMC drops without an answer, once the gate is open."""
     flash = Flash(site)

@@ -59,6 +59,13 @@ def test_a_machine_that_was_off_is_started_for_the_version_and_shut_down_again(s
     assert flash.host.resets == ["On", "GracefulShutdown"]
 
 
+def test_a_machine_that_was_off_is_shut_down_again_also_with_the_old_version(site):
+    flash = Flash(site, "BIOS", version="1.0")
+    flash.host.lose_power()
+    flash.start().ends("failed", writes=1, saying="1.0")
+    assert (flash.host.resets, flash.host.power) == (["On", "GracefulShutdown"], "Off")
+
+
 def test_a_machine_that_has_restarted_by_itself_is_not_restarted_again(site):
     flash = Flash(site, "BIOS", machine=LOGIN, restarts_itself=True)
     flash.start().ends("updated", writes=1)
@@ -72,10 +79,38 @@ def test_the_boot_id_says_that_a_machine_restarted_not_its_bmc(site):
     assert (flash.host.resets, flash.host.boots) == (["ssh"], 1)
 
 
-def test_a_machine_that_ignores_the_reboot_is_not_forced_and_not_called_updated(site):
-    flash = Flash(site, "BIOS", machine=LOGIN, device={"down_s": 2}, restart="none")
-    flash.host.ignores = {"ssh"}
-    assert not site.cluster.result(flash.start().job).ok
+@pytest.mark.parametrize(("kind", "limit"), [("ssh", "down_s"), ("GracefulShutdown", "up_s")])
+def test_a_machine_that_does_not_go_down_is_not_forced_and_ends_unknown(site, kind, limit):
+    flash = Flash(site, "BIOS", machine={"ssh": kind == "ssh"}, device={limit: 2}, restart="none")
+    flash.host.ignores = {kind}
+    flash.start().ends("unknown", writes=1)
+    assert flash.host.resets == [kind]
+
+
+def test_a_power_supply_that_fails_during_the_write_stops_the_restart(site):
+    flash = Flash(site, "BIOS")
+    write = flash.start_until("write")
+    flash.bmc.fail_power_supply()
+    write.open()
+    flash.ends("failed", writes=1, saying="the image is in the BMC")
+    assert flash.host.resets == []
+
+
+def test_the_restart_waits_for_a_user_who_came_during_the_write(site):
+    flash = Flash(site, "BIOS", machine=LOGIN)
+    write = flash.start_until("write")
+    flash.host.set_users("alice")
+    write.open()
+
+    def waits():
+        assert flash.running and not flash.host.resets, flash.bmc
+        return "in use" in str(site.cluster.client.info(flash.job))
+
+    wait_for("the progress", waits)
+    flash.goes_on(looks=3)
+    assert flash.host.resets == []
+    flash.host.set_users()
+    flash.ends("updated", writes=1)
     assert flash.host.resets == ["ssh"]
 
 

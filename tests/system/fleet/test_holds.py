@@ -4,7 +4,7 @@ import pytest
 import tiebeam
 
 from lab.cluster import wait_for
-from lab.fleet import ENDS, end_update
+from lab.fleet import ENDS, counts, end_update
 from lab.slurm import open_slurm
 
 
@@ -77,8 +77,18 @@ def test_a_machine_that_was_not_responding_is_drained_and_resumed(fleet, slurm, 
     assert (slurm.state(compute.name), slurm.reason(compute.name)) == ("idle", "none")
 
 
-def test_a_drain_by_a_person_during_the_update_stays(fleet, slurm, compute):
-    end_update(fleet, compute, "ok", lambda: slurm.drain(compute.name, "bad DIMM"))
+def test_a_drain_by_a_person_during_the_update_stays_and_stops_the_update(fleet, slurm, compute):
+    following = fleet.machine(["BIOS"])
+    writing, job = compute.gate("write"), fleet.begin()
+    writing.wait()
+    slurm.drain(compute.name, "bad DIMM")
+    writing.open()
+    result = fleet.cluster.result(job)
+    assert (result.name, counts(result.output)) == ("FAILED", {"updated": 1, "not_run": 1})
+    assert "bad DIMM" in result.output["held"][compute.name] and not following.posts
+    [record] = fleet.history(device=compute.name, name="device_return")
+    returned = fleet.cluster.result(record["job"]).check()
+    assert returned.output["undone"] == [] and "bad DIMM" in str(returned.warnings)
     assert (slurm.state(compute.name), slurm.reason(compute.name)) == ("drained", "bad DIMM")
 
 

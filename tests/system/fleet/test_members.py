@@ -124,3 +124,19 @@ def test_a_member_is_not_restarted_once_the_others_are_no_majority(fleet, cluste
     writing.open()
     assert "majority" in cluster.result(job).output["rows"][0]["why"]
     assert bmc.host.resets == []
+
+
+# This comes last: its voter counts as away for 15 minutes.
+def test_a_member_that_does_not_come_up_keeps_the_lock_only_for_up_s(fleet, cluster):
+    node = followers(cluster)[0]
+    bmc = fleet.machine(["BIOS"], ssh=True, device={"node": node.id, "up_s": 2})
+    starting, job = bmc.gate("boot"), fleet.begin()
+    starting.wait()
+    [flash] = fleet.history(name="firmware_flash")[-1:]
+    assert cluster.result(flash["job"]).name == "INDETERMINATE"
+    assert "'write nodes'" not in str(cluster.output("lock_list"))
+    assert bmc.host.resets == ["ssh"] and suspended(cluster) == [node.id]
+    starting.open()
+    assert counts(cluster.result(job).output) == {"unknown": 1}
+    cluster.output("device_return", device=bmc.name)
+    assert suspended(cluster) == []

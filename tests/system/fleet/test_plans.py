@@ -36,6 +36,19 @@ def test_to_and_tag_choose_the_image(fleet):
     assert json.loads(fleet.cluster.cli(*call).stdout)["rows"][0]["to"] == "1.10"
 
 
+def test_to_chooses_by_its_number_only_if_it_is_nothing_but_a_number(fleet):
+    fleet.machine()
+    fleet.image("PSU", "9.1.0 Build 27")
+    wanted = {
+        "9.1.0 Build 27": ("ready", "9.1.0 Build 27"),
+        "9.1.0 Build 36": ("no_image", None),
+        "r750-bois-2.0": ("no_image", None),
+        "2.0.0": ("ready", "2.0"),
+    }
+    rows = {to: fleet.plan(to=to)["rows"][0] for to in wanted}
+    assert {to: (row["result"], row.get("to")) for to, row in rows.items()} == wanted
+
+
 def test_a_target_without_a_way_back_is_declined(fleet):
     fleet.machine()
     [row] = fleet.plan(no_way_back=False)["rows"]
@@ -54,6 +67,17 @@ def test_a_plan_names_a_hold_an_open_task_and_a_wrong_clock(fleet, cluster):
     why = unfolded(result.output, "why")
     assert "on loan" in why[held.name, "PSU"] and task["Id"] in why[busy.name, "PSU"]
     assert any(late.name in line and "clock" in line for line in result.warnings)
+
+
+def test_a_plan_warns_of_users_on_a_machine_that_it_would_restart(fleet, cluster):
+    used, idle = fleet.machines(2, ["BIOS"], ssh=True)
+    not_restarted = fleet.machine(ssh=True)
+    for bmc in (used, not_restarted):
+        bmc.host.set_users("alice")
+    result = cluster.exec("firmware_update", fleet.wish()).check()
+    assert counts(result.output) == {"ready": 3}
+    [line] = [line for line in result.warnings if "`busy`" in line]
+    assert used.name in line and idle.name not in line and not_restarted.name not in line
 
 
 def test_a_plan_is_done_as_it_was_shown(fleet, cluster):

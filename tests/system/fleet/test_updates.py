@@ -52,6 +52,15 @@ def test_one_failed_machine_stops_the_update(fleet):
     assert counts(fleet.update().output) == {"failed": 1, "not_run": 1}
 
 
+def test_an_update_with_nothing_to_do_is_declined_only_if_all_its_rows_are(fleet):
+    current, silent = fleet.machines(2)
+    current.items["PSU"]["Version"] = "2.0"
+    silent.unplug()
+    result = fleet.update()
+    assert (result.name, counts(result.output)) == ("OK", {"already": 1, "declined": 1})
+    assert fleet.update(devices=silent.name).name == "DECLINED"
+
+
 def test_a_batch_is_a_window_that_moves_when_a_machine_is_back(fleet):
     bmcs = fleet.machines(4)
     gates = [bmc.gate("write") for bmc in bmcs[:3]]
@@ -147,7 +156,11 @@ def test_a_required_check_counts_in_the_plan_and_before_the_restart(fleet, clust
     sign.unlink()
     writing.open()
     result = cluster.result(job)
-    assert result.name != "OK" and "replicas" in result.output["rows"][0]["why"]
+    [row] = result.output["rows"]
+    assert (result.name, row["result"]) == ("FAILED", "failed") and "replicas" in row["why"]
+    [flash] = fleet.history(device=bmc.name, name="firmware_flash")
+    said = cluster.result(flash["job"]).description
+    assert "the image is in the BMC" in said and "next restart" in said
     assert bmc.host.resets == []
 
 
@@ -185,3 +198,42 @@ def test_all_blades_are_held_while_their_bmc_is_updated(fleet, cluster):
     writing.open()
     cluster.result(job).check()
     fleet.wait_returned(own, neighbour)
+
+
+@pytest.mark.parametrize("batch", [1, 2])
+def test_no_blade_gets_an_image_after_the_update_of_their_bmc_has_failed(fleet, batch):
+    bmc = fleet.machine(["BMC", "Node0.BIOS", "Node1.BIOS"], systems=["Node0", "Node1"])
+    own, neighbour = f"{bmc.name}-Node0", f"{bmc.name}-Node1"
+    bmc.scripts["BMC"] = FAILS
+    output = fleet.update(batch=batch, stop_after_failures=2).output
+    assert unfolded(output) == {
+        (own, "BMC"): "failed",
+        (own, "Node0.BIOS"): "not_run",
+        (neighbour, "Node1.BIOS"): "declined",
+    }
+    assert "its BMC" in unfolded(output, "why")[neighbour, "Node1.BIOS"]
+    assert (bmc.writes, len(bmc.posts)) == ([("BMC", "2.0")], 1)
+    fleet.wait_returned(own, neighbour)
+
+
+def test_after_an_unknown_end_no_blade_of_that_bmc_is_updated_for_a_while(fleet, cluster):
+    # The while is 59 looks, which must outlast the test's next steps.
+    blades = {"systems": ["Node0", "Node1"], "device": {"look_s": 2}}
+    bmc = fleet.machine(["Node0.PSU", "Node0.Fan", "Node1.Fan"], **blades)
+    own, neighbour = f"{bmc.name}-Node0", f"{bmc.name}-Node1"
+    cluster.output("device_hold", devices=own, why="new firmware")
+    call = {"device": own, "target": "Node0.PSU", "image": fleet.image("Node0.PSU", "2.0")}
+    writing, flash = bmc.gate("write"), cluster.start("firmware_flash", call, no_way_back=True)
+    writing.wait()
+    fleet.client.cancel(flash)
+    assert cluster.result(flash).name == "INDETERMINATE"
+    writing.open()
+    cluster.output("device_release", devices=own)
+
+    for name in (own, neighbour):
+        [row] = fleet.update(devices=name, targets=["*Fan"]).output["rows"]
+        assert row["result"] == "declined" and "unknown" in row["why"], name
+    assert len(bmc.posts) == 1
+    cluster.output("device_set", devices=fleet.devices, look_s=0.05)
+    wait_for("an update", lambda: fleet.update(devices=neighbour).ok, pause=0.5)
+    assert bmc.versions["Node1.Fan"] == "2.0"

@@ -77,6 +77,16 @@ def test_a_held_machine_cannot_become_another_host(fleet, cluster, esx):
     end_update(fleet, esx, "ok", is_refused)
 
 
+def test_a_machine_keeps_its_host_until_it_has_left_maintenance(fleet, cluster, vcenter, esx):
+    def is_refused():
+        with pytest.raises(tiebeam.InvalidParameter, match="a job holds"):
+            cluster.exec("device_set", devices=esx.name, unset=["host"])
+
+    end_update(fleet, esx, "ok", is_refused)
+    assert vcenter.state(esx.name) == "in service"
+    cluster.output("device_set", devices=esx.name, unset=["host"])
+
+
 def evacuating(fleet, vcenter, esx):
     # The job gives up after 30 looks, which must outlast the test's next step.
     fleet.cluster.output("device_set", devices=esx.name, look_s=0.5)

@@ -96,8 +96,11 @@ class Farm:
             Path("/run/sshd").mkdir(exist_ok=True)
         # Logins end up on this machine. Its users make no device busy, and nothing may reboot it.
         stubs.mkdir()
-        for name in ("ps", "systemctl", "who"):
+        for name in ("ps", "systemctl"):
             (stubs / name).symlink_to("/bin/true")
+        # The port of the login tells the machines apart: see `Host.set_users`.
+        (stubs / "who").write_text('#!/bin/sh\nexec cat "$HOME/${SSH_CONNECTION##* }.users"\n')
+        (stubs / "who").chmod(0o755)
         options = [
             f"AuthorizedKeysFile {self.login_key}.pub",
             "AuthenticationMethods publickey",

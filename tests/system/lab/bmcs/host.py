@@ -94,6 +94,12 @@ class Host:
             "boot_id": ["cat", str(self.boot_file)],
             "reboot": ["sh", "-c", 'echo > "$0"', str(button)],
         }
+        self.set_users()
+
+    def set_users(self, *names):
+        """Says who is logged in from now on. The machine must have a login."""
+        file = self.bmc.farm.folder / f"{self.ssh['port']}.users"
+        file.write_text("".join(f"{name} pts/{at}\n" for at, name in enumerate(names)))
 
     async def _accept(self, listener, sshd):
         logins = []

@@ -15,6 +15,8 @@ class Script:
 
     # Where the answer names the task: "location", "body", "nowhere"; "none" if there is no task.
     task: str = "location"
+    # The BMC needs only so many bytes of the file, and asks for that range.
+    only_first: int | None = None
     # The task's state and percentage until the image is written.
     state: str = "Running"
     percent: int = 40
@@ -78,13 +80,14 @@ class Update:
 
     async def _fetch(self):
         await self.bmc.passes("fetch")
-        url = self.request["ImageURI"]
+        url, only_first = self.request["ImageURI"], self.script.only_first
         try:
-            status, body = await wire.fetch(url, lambda: self.bmc.passes("transfer"))
+            status, body = await wire.fetch(url, lambda: self.bmc.passes("transfer"), only_first)
         except wire.BROKEN:
             status, body = "broken", b""
         self.bmc.fetches.append(status)
-        if status != 200 or hashlib.sha256(body[:-32]).digest() != body[-32:]:
+        is_whole = status == 200 and hashlib.sha256(body[:-32]).digest() == body[-32:]
+        if not (status == 206 if only_first else is_whole):
             return None
         return json.loads(body.partition(b"\n")[0])
 

@@ -53,15 +53,16 @@ async def read_request(reader):
     return Request(method, urlsplit(path).path.rstrip("/"), headers, json.loads(body or "{}"))
 
 
-async def fetch(url, after_head):
-    """The status and the body of a GET."""
+async def fetch(url, after_head, only_first=None):
+    """The status and the body of a GET, of the whole file or of so many bytes."""
     place = urlsplit(url)
     assert place.hostname.startswith("127."), f"{url} is not on this machine"
     reader, writer = await asyncio.open_connection(place.hostname, place.port)
     try:
         # Otherwise the kernel takes a whole image while the BMC stands still.
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 17)
-        writer.write(f"GET {place.path} HTTP/1.1\r\nHost: {place.netloc}\r\n\r\n".encode())
+        part = f"Range: bytes=0-{only_first - 1}\r\n" if only_first else ""
+        writer.write(f"GET {place.path} HTTP/1.1\r\nHost: {place.netloc}\r\n{part}\r\n".encode())
         (_, status, *_), headers = await _head(reader)
         await after_head()
         return int(status), await reader.readexactly(int(headers["content-length"]))
