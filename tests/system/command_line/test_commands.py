@@ -4,6 +4,7 @@ import csv
 import getpass
 import io
 import json
+import re
 import ssl
 
 import httpx
@@ -14,10 +15,12 @@ import yaml
 from lab.cluster import PASSWORD, PATIENCE, wait_for
 from lab.shell import Shell
 
+PROGRAMS = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
+
 
 @pytest.fixture(scope="module")
 def cluster(make_module_cluster):
-    cluster = make_module_cluster()
+    cluster = make_module_cluster(settings=PROGRAMS)
     cluster.user("alice", "exaadm")
     cluster.user("idle", "exausers")
     return cluster
@@ -48,6 +51,37 @@ def test_an_equals_sign_names_a_parameter_unless_it_is_in_a_value(cluster, shell
 def test_a_value_keeps_an_o_with_a_format(cluster, shell):
     shell("exec config_set path: app/cmd value: kubectl get pods -o json")
     assert cluster.client.config_get("app/cmd") == "kubectl get pods -o json"
+
+
+def test_a_job_is_a_command(cluster, shell):
+    shell("config_set path: app/x value: direct")
+    assert shell("config_get path=app/x") == "direct\n"
+
+
+def test_a_slip_gets_the_nearest_name(shell):
+    assert ("`tiebeam node_list`" in shell("nodelist", status=2)) == shell.terminal
+    assert "did you mean `node_list`?" in shell("node_lst", status=2)
+    create = "user_create username: bob userid: 3000 grp: exausers"
+    assert "did you mean `group`?" in shell(create, status=2)
+
+
+def test_a_job_without_output_says_ok_on_a_terminal(cluster, shell):
+    printed = shell(f"exec user_create username=eve userid=3001 group=exausers password={PASSWORD}")
+    [made] = cluster.output("config_log", limit=1)
+    cluster.output("user_delete", username="eve")
+    said = f"ok {made['job']}, revision {made['revision']}\n"
+    assert printed.endswith(said) if shell.terminal else printed == ""
+
+
+def test_a_terminal_is_told_the_command_for_the_whole_of_a_cut_output(shell):
+    params = json.dumps({"argv": ["/bin/sh", "-c", "seq 20000"]})
+    printed = shell(f"exec command_run -A '{params}'")
+    if shell.terminal:
+        [command] = re.findall(r"the whole: tiebeam (file \S+ --command run-n11)\n", printed)
+        assert shell(command).split() == [str(number) for number in range(1, 20001)]
+    else:
+        assert "truncated: true" in printed
+        assert "the whole" not in printed
 
 
 def test_a_list_is_a_table_on_a_terminal(cluster):
@@ -128,8 +162,7 @@ def test_a_setting_refuses_short_passwords(make_cluster):
 
 
 def test_the_output_on_a_dead_node_is_an_error_and_no_last_piece(make_cluster):
-    programs = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
-    cluster = make_cluster(3, settings=programs)
+    cluster = make_cluster(3, settings=PROGRAMS)
     node = next(node for node in cluster.nodes if node is not cluster.master())
     argv = ["/bin/sh", "-c", "echo begun; sleep 300"]
     job = cluster.start("command_run", argv=argv, nodes=[node.id])

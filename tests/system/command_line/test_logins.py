@@ -3,10 +3,11 @@
 import asyncio
 import os
 
+import httpx
 import pytest
 import tiebeam
 
-from lab.cluster import lacking
+from lab.cluster import PORT, lacking, own_address
 from lab.shell import Shell
 
 WHERE = "config get app/site"
@@ -84,6 +85,15 @@ def test_a_mistyped_name_does_not_reach_the_address_in_a_variable(sites, shell):
     assert "labb" in shell(f"--cluster labb {WHERE}", status=2, **sites["prod"].cli_environment())
 
 
+@pytest.mark.parametrize("terminal", [True, False])
+def test_who_asks_for_the_history_of_a_user_by_user_is_told_of_by(sites, shell, terminal):
+    shell.terminal = terminal
+    shell(login(sites["prod"]))
+    assert "`--by bob` lists the jobs of bob" in shell("history --user bob", status=3)
+    assert "config_set" in shell("history --by admin --name config_set")
+    assert "config_set" not in shell("history --by bob --name config_set")
+
+
 def test_python_takes_the_variables_then_the_login_then_the_socket(sites, shell, monkeypatch):
     if os.geteuid():
         lacking("root, whom the socket lets in")
@@ -101,6 +111,46 @@ def test_python_finds_a_login_by_its_name(sites, shell, monkeypatch):
     shell(f"{login(sites['lab'])} --cluster lab")
     shell(login(sites["prod"]))
     monkeypatch.setenv("TIEBEAM_CLUSTER", "lab")
+    assert found_by_python() == "lab"
+
+
+def test_python_takes_the_login_to_any_member_of_its_cluster(make_cluster, shell, monkeypatch):
+    cluster = make_cluster(3)
+    cluster.client.config_set("app/site", "three")
+    shell(login(cluster))
+    for node in cluster.nodes:
+        monkeypatch.setenv("TIEBEAM_URL", node.url)
+        assert found_by_python() == "three"
+
+
+@pytest.mark.parametrize(
+    ("url", "ca"), [("lab", "lab"), ("lab", None), ("lab", "prod"), ("prod", "lab"), (None, "lab")]
+)
+def test_python_sends_the_kept_token_to_no_other_cluster(sites, shell, monkeypatch, url, ca):
+    sent = []
+
+    def refuse(_, request):
+        sent.append(request.headers.get("authorization"))
+        return httpx.Response(401)
+
+    shell(login(sites["prod"]))
+    if url:
+        monkeypatch.setenv("TIEBEAM_URL", sites[url].nodes[0].url)
+    if ca:
+        monkeypatch.setenv("TIEBEAM_CA", str(sites[ca].ca_file))
+    # A real node would refuse a foreign token too, and a failed handshake would hide it.
+    monkeypatch.setattr(httpx.HTTPTransport, "handle_request", refuse)
+    with tiebeam.Client() as client, pytest.raises(tiebeam.LoginFailed):
+        client.state()
+    assert set(sent) == {None}
+
+
+def test_python_takes_further_members_from_a_variable(sites, shell, monkeypatch):
+    dead = [f"https://{own_address()}:{PORT}" for _ in range(2)]
+    named = {"TIEBEAM_URL": dead[0], "TIEBEAM_MEMBERS": f"{dead[1]},{sites['lab'].nodes[0].url}"}
+    for name, value in (sites["lab"].cli_environment() | named).items():
+        if "HOME" not in name:
+            monkeypatch.setenv(name, value)
     assert found_by_python() == "lab"
 
 

@@ -2,6 +2,7 @@
 
 import base64
 import hashlib
+import re
 import shutil
 import ssl
 import uuid
@@ -11,14 +12,16 @@ import httpx
 import pytest
 
 from lab.browser import start_script
-from lab.cluster import PASSWORD, PATIENCE, PORT, program, wait_for
+from lab.cluster import PASSWORD, PATIENCE, PORT, own_address, program, wait_for
+from lab.shell import Shell
 
 SOURCES = Path(__file__).parents[3] / "daemon/front/console"
 
 
-def ask(node, method, path, headers=None, body=None):
+def ask(node, method, path, headers=None, body=None, source=None):
     tls = ssl.create_default_context(cafile=node.data / "keys/ca.crt")
-    with httpx.Client(verify=tls, timeout=PATIENCE, trust_env=False) as client:
+    line = httpx.HTTPTransport(verify=tls, local_address=source)
+    with httpx.Client(transport=line, timeout=PATIENCE, trust_env=False) as client:
         return client.request(method, node.url + path, headers=headers, json=body)
 
 
@@ -30,6 +33,15 @@ def session(node, user="admin"):
     assert cookie.startswith("__Host-") and {"HttpOnly", "Secure", "SameSite=Strict"} <= set(marks)
     assert cookie.partition("=")[2] not in answer.text
     return key | {"Cookie": cookie}
+
+
+def session_by_code(cluster, printed, source=None):
+    """The member and the headers of a page that has opened the address of `tiebeam console`."""
+    [(url, code)] = re.findall(r"(https://\S+)/console/#code=(\S+)", printed)
+    [node] = [node for node in cluster.nodes if node.url == url]
+    key = {"Tiebeam-Key": str(uuid.uuid4())}
+    answer = ask(node, "POST", "/console/session", key, {"code": code}, source)
+    return node, key | {"Cookie": answer.raise_for_status().headers["set-cookie"].partition(";")[0]}
 
 
 def call(node, headers, method, *params, path="/console/rpc"):
@@ -75,6 +87,48 @@ def test_a_logout_also_ends_the_token_from_before_a_renewal(cluster, follower):
     new = old | {"Cookie": renewed.partition(";")[0]}
     assert ask(follower, "DELETE", "/console/session", new).status_code == 204
     assert [change(cluster, cluster.master(), each) for each in (old, new)] == [(401, False)] * 2
+
+
+@pytest.fixture
+def shell(cluster, tmp_path):
+    """A command line that has a token, and no password."""
+    shell = Shell({"HOME": str(tmp_path)})
+    place = f"--url {cluster.master().url} --ca {cluster.ca_file}"
+    shell(f"login admin {place} --password-file {cluster.password_file}")
+    return shell
+
+
+def test_a_logout_of_the_command_line_ends_the_session_of_its_code(cluster, shell):
+    node, old = session_by_code(cluster, shell("console --print"))
+    renewed = ask(node, "POST", "/console/session", old, {}).headers["set-cookie"]
+    new = old | {"Cookie": renewed.partition(";")[0]}
+    assert [change(cluster, node, each) for each in (old, new)] == [(200, True)] * 2
+    shell("logout")
+    assert [change(cluster, cluster.master(), each) for each in (old, new)] == [(401, False)] * 2
+    assert ask(cluster.master(), "POST", "/console/session", new, {}).status_code == 401
+
+
+def test_a_logout_of_the_browser_leaves_the_command_line_logged_in(cluster, shell):
+    node, both = session_by_code(cluster, shell("console --print"))
+    assert ask(node, "DELETE", "/console/session", both).status_code == 204
+    assert change(cluster, cluster.master(), both) == (401, False)
+    assert "admin" in shell("whoami")
+    assert change(cluster, *session_by_code(cluster, shell("console --print"))) == (200, True)
+
+
+def test_the_history_tells_of_a_login_by_code_and_of_a_wrong_code(cluster):
+    # Logins of one user from one address are counted together.
+    source = own_address()
+    node, both = session_by_code(cluster, cluster.cli("console", "--print").stdout, source)
+    key = {"Tiebeam-Key": both["Tiebeam-Key"]}
+    assert ask(node, "POST", "/console/session", key, {"code": "wrong"}, source).status_code == 401
+
+    def told():
+        rows = cluster.output("what_happened")["rows"]
+        own = {(row["who"], row["what"]) for row in rows if row["text"] == f"code from {source}"}
+        return len(own) > 1 and own
+
+    assert wait_for("two rows", told, pause=0.5) == {("admin", "login"), ("nobody", "login_failed")}
 
 
 def test_calls_do_not_keep_a_session_alive_and_an_ended_one_does_nothing(make_cluster):

@@ -1,8 +1,9 @@
 """What people do in the console, on a member that is not the master."""
 
+import contextlib
 import json
 import re
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from playwright.sync_api import expect
@@ -17,7 +18,7 @@ from lab.browser import (
     start_script,
     visit,
 )
-from lab.cluster import wait_for
+from lab.cluster import PATIENCE, wait_for
 from lab.fleet import Fleet
 
 
@@ -100,6 +101,90 @@ def test_a_form_marks_the_wrong_field_and_keeps_a_password_out_of_addresses(page
     button(page, "Run again").click()
     expect(page.get_by_label("userid", exact=True)).to_have_value("3001")
     assert "password" not in page.url
+
+
+def test_run_again_says_which_secret_is_not_filled_in(page, cluster):
+    argv = ["/bin/sh", "-c", "true"]
+    job = cluster.exec("command_run", argv=argv, nodes=[11], env={"WORD": "open-sesame"}).check()
+    visit(page, f"jobs/{job.job_id}")
+    button(page, "Run again").click()
+    expect(page.locator("#job-form .notice")).to_contain_text(re.compile(r"Not filled in.*\benv\b"))
+    expect(page.get_by_label("env", exact=True)).to_be_visible()
+    expect(page.get_by_label("env", exact=True)).to_have_value("")
+    expect(page.get_by_label("stdin", exact=True)).to_be_hidden()
+    assert "open-sesame" not in page.url + page.content()
+
+
+def card(page, title):
+    return page.locator(".card").filter(has=page.get_by_role("heading", name=title))
+
+
+def test_the_page_of_a_job_has_the_stages_and_the_evidence_of_its_record(page, cluster):
+    job = cluster.client.config_set("app/evident", 1).job_id
+    info = cluster.client.info(job)
+    visit(page, f"jobs/{job}")
+    stages, evidence = card(page, "Stages"), card(page, "Evidence")
+    names = ["submitted", "scheduled", "executed", "finished", "committed"]
+    expect(stages.locator("dt")).to_have_text(names)
+    times = [one.get_attribute("datetime") for one in stages.locator("time").all()]
+    assert times == [info["stages"][name] for name in names]
+    expect(stages.locator("small").first).to_have_text("+0 ms")
+    request, scheduling = info["request"], info["scheduling"]
+    for name, text in {
+        "allowed by": info["right"],
+        "from": f"{request['peer']} json-rpc",
+        "request id": request["request_id"],
+        "master": f"node {scheduling['master']}, term {scheduling['term']}",
+        "locks": ", ".join(scheduling["locks"]),
+        "log entries": ", ".join(map(str, info["log"])),
+        "applied on": ", ".join(map(str, info["nodes"]["applied"])),
+    }.items():
+        expect(evidence.locator(f"dt:text-is('{name}') + dd")).to_have_text(text)
+
+
+def test_two_revisions_stand_side_by_side(page, cluster):
+    old = cluster.client.config_set("app/pair", {"colour": "blue", "size": 1})
+    cluster.client.config_set("app/beside", 1)
+    new = cluster.client.config_set("app/pair", {"colour": "red", "fast": True})
+    cluster.client.config_set("app/pair/colour", "green")
+    visit(page, "config/app/pair")
+    fill(page, **{"from": str(old.revision), "to": str(new.revision)})
+    button(page, "Show the difference").click()
+    both, heads = card(page, "Two revisions"), ["Path", f"Revision {old.revision}"]
+    expect(both.locator("th")).to_have_text([*heads, f"Revision {new.revision}"])
+    expect(both.locator("tbody tr")).to_have_count(3)
+    sides = {"colour": ['"blue"', '"red"'], "fast": ["not set", "true"], "size": ["1", "removed"]}
+    for name, values in sides.items():
+        expect(row(both, name).locator("td")).to_have_text([f"app/pair/{name}", *values])
+    button(page.locator("tr").filter(has=button(page, old.job_id)), "Compare").click()
+    expect(both.locator("th")).to_have_text([*heads, "Now"])
+    expect(row(both, "colour").locator("del, ins")).to_have_text(['"blue"', '"green"'])
+
+
+def test_the_timeline_about_a_path_has_the_answer_and_only_its_changes(page, cluster):
+    first = cluster.client.config_set("app/told", 1).job_id
+    cluster.client.config_set("app/untold", 1)
+    last = cluster.client.config_set("app/told", 2, reason="CHG 812").job_id
+    visit(page, "history")
+    fill(page, about="app/told")
+    button(page, "Show").click()
+    answer = f"admin, {last}, CHG 812. Before that 1: admin, {first}."
+    expect(page.locator("main .notice.busy")).to_contain_text(answer)
+    expect(page.locator(".told")).to_have_text(["app/told: 1 → 2", "app/told: 1 (new)"])
+    assert page.url.endswith("history?about=app%2Ftold")
+    button(page.locator("tbody"), first).click()
+    assert shown_job(page, "ok") == first
+
+
+def test_a_bare_date_in_the_timeline_is_local_midnight(browser, follower):
+    with contextlib.closing(browser.new_context(timezone_id="Asia/Tokyo")) as context:
+        context.set_default_timeout(PATIENCE * 1000 / 2)
+        page = context.new_page()
+        page.goto(f"{follower.url}/console/history?since=2026-11-22")
+        with page.expect_request(lambda one: '["what_happened"' in (one.post_data or "")) as sent:
+            log_in(page)
+        since = sent.value.post_data_json["params"][1]["params"]["since"]
+    assert datetime.fromisoformat(since) == datetime(2026, 11, 21, 15, tzinfo=UTC)
 
 
 def test_a_job_for_tomorrow_waits(page, cluster):

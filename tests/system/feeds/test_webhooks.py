@@ -115,6 +115,33 @@ def test_https_takes_the_authority_of_the_receiver(cluster, feed, tmp_path):
         receiver.about(first)
 
 
+def test_an_empty_authority_is_removed_and_nothing_is_lost(cluster, feed, change, tmp_path):
+    with Receiver(tmp_path) as receiver:
+        authority = (tmp_path / "authority.pem").read_text()
+        receiver.status = 503
+        jobs = [feed(to=receiver.url, authority=authority), change()]
+        trouble(cluster, "503")
+        jobs.append(feed(authority=""))
+        assert "authority" not in cluster.client.config_get("feeds/ops")
+        trouble(cluster, "certificate")
+        receiver.status = 200
+        jobs.append(feed(authority=authority))
+        receiver.about(jobs[-1])
+        assert list(dict.fromkeys(receiver.jobs())) == jobs
+
+
+def test_an_empty_secret_is_removed_and_nothing_is_lost(cluster, feed, receiver, change):
+    receiver.status = 503
+    jobs = [feed(to=receiver.url, secret=SECRET), change()]
+    assert "webhook-signature" in wait_for("a try", lambda: receiver.posts)[0].headers
+    jobs.append(feed(secret=""))
+    assert "secret" not in cluster.client.config_get("feeds/ops")
+    receiver.status = 200
+    receiver.about(jobs[-1])
+    assert list(dict.fromkeys(receiver.jobs())) == jobs
+    assert "webhook-signature" not in receiver.posts[-1].headers
+
+
 def test_a_changed_address_gets_everything_from_the_change_on(feed, receiver):
     with Receiver() as other:
         for current in [receiver, other] * 5:

@@ -1,5 +1,6 @@
 """pip and cargo in a clean home. A git URL installs what is committed."""
 
+import json
 import os
 import sys
 from pathlib import Path
@@ -39,6 +40,17 @@ def test_the_wheel_has_its_licence_and_runs_a_job(make_cluster, tmp_path, source
     assert licence.read_text() == (CHECKOUT / "LICENSE").read_text()
     options = in_home(tmp_path, **make_cluster().cli_environment())
     assert printed_by(python, "-c", FIRST_JOB, **options) == "n11\n"
+
+
+def test_every_crate_that_can_be_published_has_the_licence():
+    def cargo(*arguments):
+        return printed_by(need("cargo"), *arguments, "--offline", cwd=CHECKOUT)
+
+    crates = json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]
+    names = [crate["name"] for crate in crates if crate["publish"] != []]
+    assert {"tiebeam", "tiebeamd"} <= set(names)
+    for name in names:
+        assert "LICENSE" in cargo("package", "--list", "--allow-dirty", "-p", name).split(), name
 
 
 @pytest.mark.long

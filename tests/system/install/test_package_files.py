@@ -1,13 +1,17 @@
 """What `etc/debian/build` makes."""
 
+import gzip
 import hashlib
 import os
+import re
 import subprocess
 
 import pytest
 
 from lab.cluster import need
 from lab.neighbour import printed_by
+
+each_package = pytest.mark.parametrize("name", ["tiebeam", "tiebeamd"])
 
 
 @pytest.fixture(scope="module")
@@ -47,6 +51,41 @@ def test_man_has_no_warning_about_any_page(unpacked):
         shown = subprocess.run(argv, env=variables, capture_output=True, text=True, check=True)
         assert shown.stderr == "", page.name
         assert "SYNOPSIS" in shown.stdout
+
+
+@each_package
+def test_a_package_has_completions_for_three_shells(built, unpacked, name):
+    (package,) = built.glob(f"{name}_*.deb")
+    listed = printed_by("dpkg-deb", "--contents", package).split()
+    for path, mark in {
+        f"bash-completion/completions/{name}": f"complete -F _{name} ",
+        f"zsh/vendor-completions/_{name}": f"#compdef {name}",
+        f"fish/vendor_completions.d/{name}.fish": f"complete -c {name} ",
+    }.items():
+        assert f"./usr/share/{path}" in listed
+        assert mark in (unpacked / "usr/share" / path).read_text()
+
+
+@each_package
+def test_no_control_field_is_made_up(built, name):
+    (package,) = built.glob(f"{name}_*.deb")
+    control = printed_by("dpkg-deb", "--field", package)
+    fields = dict(re.findall(r"^(\S+): (.*)", control, re.MULTILINE))
+    known = "Package Source Version Maintainer Architecture Section Priority Installed-Size"
+    assert set(fields) <= {*known.split(), "Depends", "Recommends", "Suggests", "Description"}
+    assert fields["Maintainer"] == "Pat Packager <pat@tiebeam.test>"
+    assert not re.search(r"://|example\.|@[A-Z]+@", control)
+
+
+@each_package
+def test_every_linked_crate_stands_above_a_licence_text(unpacked, name):
+    text = gzip.decompress((unpacked / f"usr/share/doc/{name}/licences.gz").read_bytes()).decode()
+    linked = {line.partition(": ")[0] for line in text.partition("\n\n")[0].splitlines()}
+    headings = re.findall(r"^={79}\n(.+)\n\n(?!\s*={79}$)", text, re.MULTILINE)
+    # jsonrpsee ships no licence file.
+    one = {"tiebeam": "clap", "tiebeamd": "jsonrpsee"}[name]
+    assert one in {crate.split()[0] for crate in linked}
+    assert not linked - {crate for heading in headings for crate in heading.split(", ")}
 
 
 def test_another_folder_time_zone_and_umask_give_the_same_bytes(build, built, tmp_path):

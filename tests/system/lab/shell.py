@@ -17,13 +17,27 @@ class Shell:
         self.variables = {"TERM": "xterm", "NO_COLOR": "1"} | variables
         self.terminal = terminal
 
-    def __call__(self, line, status=0, **variables):
-        """Both outputs of a command that must end with this status."""
+    def __call__(self, line, status=0, typed=None, **variables):
+        """Both outputs of a command that must end with this status.
+
+        With `typed`, somebody sits at a keyboard and answers that. It is not among the outputs.
+        """
+        if typed is None:
+            return self._run(line, status, subprocess.DEVNULL, variables)
+        keyboard, stdin = pty.openpty()
+        try:
+            os.write(keyboard, typed.encode())
+            return self._run(line, status, stdin, variables)
+        finally:
+            os.close(keyboard)
+            os.close(stdin)
+
+    def _run(self, line, status, stdin, variables):
         reading, writing = pty.openpty() if self.terminal else os.pipe()
         if self.terminal:
             termios.tcsetwinsize(writing, (50, 160))
         argv = [program("tiebeam"), *shlex.split(line)]
-        streams = {"stdin": subprocess.DEVNULL, "stdout": writing, "stderr": writing}
+        streams = {"stdin": stdin, "stdout": writing, "stderr": writing}
         process = subprocess.Popen(argv, env=self.variables | variables, **streams)
         os.close(writing)
         printed = b""
