@@ -85,6 +85,7 @@ def test_a_machine_keeps_its_host_until_it_has_left_maintenance(fleet, cluster, 
     end_update(fleet, esx, "ok", is_refused)
     assert vcenter.state(esx.name) == "in service"
     cluster.output("device_set", devices=esx.name, unset=["host"])
+    assert cluster.output("vcenter_sync", vcenter="vc1")["linked"] == esx.name
 
 
 def evacuating(fleet, vcenter, esx):

@@ -80,7 +80,7 @@ impl<'a> Choice<'a> {
             return Some((Objection::Fit(rule), image.explain(rule, &self.system.is, self.item)));
         }
         let is_other = |to: &&str| {
-            !image.is_run_by(to) && Order::of(to).is_none_or(|o| Some(o) != image.order())
+            !image.is_run_by(to) && Order::of_number(to).is_none_or(|o| Some(o) != image.order())
         };
         let version = to.filter(|to| !is_named && !["newest", "oldest"].contains(to));
         if let Some(to) = version.filter(is_other) {

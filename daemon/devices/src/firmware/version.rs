@@ -25,6 +25,13 @@ fn number_after(text: &str, mark: char) -> Option<(u64, &str)> {
 }
 
 impl Order {
+    /// The order of a text that is a dotted number and nothing else. `9.1.0 Build 27` says more.
+    pub fn of_number(text: &str) -> Option<Order> {
+        let digits = text.trim().trim_start_matches(['v', 'V']);
+        let is_bare = digits.chars().all(|c| c.is_ascii_digit() || ".-".contains(c));
+        Order::of(text).filter(|_| is_bare && digits.matches('-').count() <= 1)
+    }
+
     /// The first dotted number of a text. A number without a dot counts only as the whole text.
     pub fn of(text: &str) -> Option<Order> {
         let text = text.trim();

@@ -9,6 +9,7 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::schema::DEVICE_SECTIONS;
 use tiebeam_core::{State, level};
+use tiebeam_devices::hold::{Hold, Undo};
 use tiebeam_devices::registry::{Registry, Section};
 use tiebeam_proto::RpcError;
 
@@ -123,7 +124,10 @@ pub(super) fn check_room(devices: usize, fields: &Value) -> Result<(), RpcError>
 
 /// Whether a new `host` or `node` would make `device_return` bring the wrong thing back.
 pub(crate) fn moves_held(state: &State, name: &str, field: &str, new: &Value) -> bool {
-    !new.is_null()
-        && state.config.at(&["devices", name, "held", "job"]).is_some()
+    let Some(hold) = Hold::on(&state.config, name).filter(|hold| hold.job.is_some()) else {
+        return false;
+    };
+    let step = if field == "host" { Undo::Vcenter } else { Undo::Node };
+    (!new.is_null() || hold.undo.contains(&step))
         && state.config.at(&["devices", name, field]).is_some_and(|old| old.to_value() != *new)
 }

@@ -62,9 +62,15 @@ pub async fn update_tasks(
     // The root links to the task service, and the service to its collection, under one name.
     let service = linked(client, &root["Tasks"]).await?;
     let list = linked(client, &service["Tasks"]).await?;
-    let links = list["Members"].as_array().into_iter().flatten().rev().take(TASKS_MAX);
+    let links = list["Members"].as_array().into_iter().flatten();
+    let mut paths = Vec::from_iter(links.filter_map(|link| text(&link["@odata.id"])));
+    // AMI lists its numbered tasks in no order. Of other ids only the list tells the age.
+    let number = |path: &String| path.trim_end_matches('/').rsplit('/').next()?.parse::<u64>().ok();
+    if paths.iter().all(|path| number(path).is_some()) {
+        paths.sort_by_key(number);
+    }
     let mut tasks = Vec::new();
-    for path in links.filter_map(|link| text(&link["@odata.id"])).collect::<Vec<_>>() {
+    for path in paths.into_iter().rev().take(TASKS_MAX) {
         let task = client.get_task(&path).await?;
         tasks.extend(Task::is_update(&task).then_some((path, task)));
     }

@@ -30,6 +30,9 @@ pub(crate) struct Seat {
     pub state: String,
     /// Whether a reason keeps new jobs away until somebody lifts that reason.
     pub has_reason: bool,
+    /// That reason, unless a job of this cluster gave it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign_reason: Option<String>,
 }
 
 impl Seat {
@@ -50,15 +53,9 @@ pub(crate) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, M
     let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
     let (node, found) = found.ok_or_else(|| Fault::Failed.because("Slurm has no such node"))?;
     let state = found.value(&Check::Slurm).as_str().unwrap_or_default().to_owned();
-    Ok(Seat {
-        member,
-        node: node.clone(),
-        state,
-        has_reason: found
-            .value(&Check::Reason)
-            .as_str()
-            .is_some_and(|reason| reason != NOT_RESPONDING),
-    })
+    let reason = found.value(&Check::Reason).as_str().filter(|reason| *reason != NOT_RESPONDING);
+    let foreign_reason = reason.filter(|text| !text.starts_with(DRAIN_MARK)).map(str::to_owned);
+    Ok(Seat { member, node: node.clone(), state, has_reason: reason.is_some(), foreign_reason })
 }
 
 /// Sends a change until it is known to have worked, or to be refused.
@@ -154,15 +151,21 @@ pub(crate) async fn take_back(machine: &Machine<'_>, error: &JobError) -> Result
 
 /// With `resume`: gives a machine that is up again back to the scheduler.
 pub(crate) async fn resume(machine: &Machine<'_>) -> Result<(), JobError> {
-    if !machine.run.flag("resume", false) {
-        return Ok(());
+    if machine.run.flag("resume", false) {
+        give_back(machine).await?;
     }
+    Ok(())
+}
+
+/// Lifts our drain. False, with a warning, if somebody else's reason keeps the machine drained.
+pub(crate) async fn give_back(machine: &Machine<'_>) -> Result<bool, JobError> {
     let Answer { sent, said, .. } = change(machine, "resume", Draining::Resume).await?;
     if sent != Sent::All {
         return Err(JobError::Failed(format!("it is up, but not resumed: {said}")));
     }
-    if said.starts_with(tiebeam_devices::act::REASON_KEPT) {
+    let is_kept = said.starts_with(tiebeam_devices::act::REASON_KEPT);
+    if is_kept {
         machine.run.warn(format!("{} is not resumed. {said}", machine.name()));
     }
-    Ok(())
+    Ok(!is_kept)
 }

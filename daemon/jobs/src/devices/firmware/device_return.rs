@@ -5,10 +5,11 @@
 
 use super::look::{self, Seen};
 use super::options::{self, CALL, DEVICE};
+use super::rules;
 use super::service::{self, STALL_LOOKS};
 use super::wait::Wait;
 use crate::devices::act::call::Call;
-use crate::devices::act::machine::{ASIDE, Machine, Sent};
+use crate::devices::act::machine::{ASIDE, Machine};
 use crate::devices::act::{drain, members};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -16,11 +17,10 @@ use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param, Type};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_devices::act::{Draining, Power, Step};
+use tiebeam_devices::act::{Power, Step};
 use tiebeam_devices::firmware::inventory::Depth;
 use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, DARK_LOOKS};
 use tiebeam_devices::hold::{Hold, Undo};
-use tiebeam_proto::Outcome;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -58,11 +58,11 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
         machine.send("on", (Step::Power(Power::On), ASIDE), machine.actor()).await?;
         versions = machine.decided("started", until_rested(&machine, hold, false)).await?;
     }
-    let mut undone = Vec::new();
+    let mut undone: Vec<&Undo> = Vec::new();
     for step in &hold.undo {
         match Box::pin(undo(&machine, *step)).await {
             Err(JobError::Failed(why)) if call.is_forced => run.warn(why),
-            ended => undone.push(ended.and(Ok(step))?),
+            ended => undone.extend(ended?.then_some(step)),
         }
     }
     // Nobody else changes the hold of a job, so nothing is read that could have gone stale.
@@ -118,7 +118,9 @@ async fn until_rested(
                     {
                         "its daemon does not answer".to_owned()
                     }
-                    None if may_go_on(machine) => "its update may still go on".to_owned(),
+                    None if rules::may_go_on(machine, machine.name()) => {
+                        "its update may still go on".to_owned()
+                    }
                     None => return Ok(Some(versions(&seen))),
                 }
             }
@@ -130,40 +132,26 @@ async fn until_rested(
     }
 }
 
-/// Whether a flash has just ended unknown. No look shows a write without a task, or a shutdown that
-/// has begun. The time is one look shorter than the wait for rest, so that wait outlasts it.
-fn may_go_on(machine: &Machine<'_>) -> bool {
-    let world = machine.run.world();
-    let lasts_us = u64::from(DARK_LOOKS - 1) * machine.device.entry.look_ms() * 1000;
-    world.newest().acts_on(machine.name()).last().is_some_and(|act| {
-        act.aim.verb == "firmware"
-            && act.outcome == Outcome::Indeterminate
-            && world.clock_us() < act.ended_us + lasts_us
-    })
-}
-
 /// Whether the machine is a member whose daemon does not answer.
 fn is_missed(machine: &Machine<'_>) -> bool {
     members::at_stake(machine).is_some_and(|node| machine.run.world().node_state(node) != "online")
 }
 
-async fn undo(machine: &Machine<'_>, step: Undo) -> Result<(), JobError> {
+/// False if the step is left to whoever has taken the machine out since.
+async fn undo(machine: &Machine<'_>, step: Undo) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
         (Undo::Vcenter, entry) if entry.host.is_some() => {
             machine.decided("connected", until_host(machine, false)).await?;
             service::ask_vcenter(machine, "exit", false).await?;
-            machine.decided("exited", until_host(machine, true)).await
+            machine.decided("exited", until_host(machine, true)).await.and(Ok(true))
         }
-        (Undo::Scheduler, entry) if entry.scheduler.is_some() => {
-            let answer = drain::change(machine, "resume", Draining::Resume).await?;
-            let failed = || JobError::Failed(format!("it is still drained: {}", answer.said));
-            (answer.sent == Sent::All).then_some(()).ok_or_else(failed)
-        }
+        (Undo::Scheduler, entry) if entry.scheduler.is_some() => drain::give_back(machine).await,
         (Undo::Node, entry) if entry.node.is_some() => {
             let marks = entry.node.map(|node| State::node_path(node).child("suspended"));
             marks
                 .filter(|at| machine.run.state().config.get(at).is_some())
                 .map_or(Ok(()), |at| machine.run.remove(&at))
+                .and(Ok(true))
         }
         _ => Err(JobError::Failed(format!("its entry no longer says how to undo {}", json!(step)))),
     }

@@ -1,7 +1,7 @@
 //! `firmware_full_update`: takes one machine out of service, and updates its targets in order.
 
 use super::options::{self, CALL, DEVICE, LIMIT_S, WEEK_S};
-use super::rows::Row;
+use super::rows::{self, Row};
 use super::service;
 use crate::devices::act::machine::Machine;
 use crate::world::{Bond, Part};
@@ -71,7 +71,7 @@ impl End {
     }
 
     fn is_well(&self) -> bool {
-        ["updated", "already"].contains(&self.result.as_str())
+        rows::is_well(&self.result)
     }
 }
 

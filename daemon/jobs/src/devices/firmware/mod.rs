@@ -7,6 +7,7 @@
 //!
 //! As for acts, the keys of records, commands and parts are a format.
 
+mod blades;
 pub mod device_claim;
 pub mod device_repin;
 pub mod device_return;

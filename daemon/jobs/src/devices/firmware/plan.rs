@@ -4,14 +4,17 @@ use super::look::{self, Seen};
 use super::options::{self, WEEK_S};
 use super::rows::{self, ANY_TARGET, Row, Rows};
 use super::{files, rules, stored};
-use crate::devices::{given, rights};
+use crate::devices::{given, rights, survey};
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::firmware::choice::{Choice, Wish};
-use tiebeam_devices::firmware::image::{Component, Images, images};
+use tiebeam_devices::firmware::image::{Component, Image, Images, images};
 use tiebeam_devices::hostlist::fold;
+use tiebeam_devices::order::{Question, Survey};
+use tiebeam_devices::registry::Registry;
 
 /// A rough guess at the seconds for one image, with its restart.
 const GUESS_S: u64 = 1080;
@@ -54,6 +57,7 @@ pub async fn make(run: &Run) -> Result<Value, JobError> {
     }
     check_files(run, &images, &mut all).await?;
     warn(run, &devices, &seen, &all);
+    Box::pin(warn_of_users(run, &registry, (&devices, &images), &all)).await;
     rows::bounded(output(run, &all))
 }
 
@@ -167,6 +171,31 @@ fn warn(run: &Run, devices: &[Device], seen: &[Result<Seen, String>], all: &Rows
         if !names.is_empty() {
             run.warn(format!("{:.300}: {text}", fold(names)));
         }
+    }
+}
+
+/// Only a warning, because a plan for the night is made by day.
+async fn warn_of_users(
+    run: &Run,
+    registry: &Registry,
+    (devices, images): (&[Device], &Images),
+    all: &Rows,
+) {
+    let restarts = |row: &Row| {
+        let image = row.image.as_ref().and_then(|name| images.get(name));
+        row.is_ready() && image.is_some_and(Image::restarts_host)
+    };
+    let is_at_stake = |Device { target, .. }: &&Device| {
+        !run.flag("busy", false) && target.ssh.is_some() && all[&target.name].iter().any(restarts)
+    };
+    let devices = Vec::from_iter(devices.iter().filter(is_at_stake).cloned());
+    let base = Survey { timeout_s: Question::Checks.seconds(), ..Survey::default() };
+    let found = survey::devices(run, registry, &devices, &base, &|_| vec![Check::Users]).await;
+    let used = found.iter().filter(|(_, seen)| seen.value(&Check::Users).as_u64() > Some(0));
+    let names = Vec::from_iter(used.map(|(name, _)| name.as_str()));
+    if !names.is_empty() {
+        let text = "users are logged in, which declines a restart unless the plan has `busy`";
+        run.warn(format!("{:.300}: {text}", fold(names)));
     }
 }
 

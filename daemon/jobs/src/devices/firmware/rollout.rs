@@ -1,9 +1,12 @@
 //! Doing a plan: a part for each machine, in a moving window, and the members last.
 
+use super::blades;
 use super::options::{self, CALL, WEEK_S};
 use super::rows::{self, Row, Rows};
 use crate::batch::Batches;
+use crate::devices::act::drain;
 use crate::devices::act::fleet::{AT_ONCE_MAX, in_order};
+use crate::devices::act::machine::Machine;
 use crate::devices::rights::Rights;
 use crate::world::{Bond, Part};
 use crate::{JobError, Run};
@@ -47,7 +50,10 @@ struct Rollout<'a> {
     run: &'a Run,
     rows: Rows,
     params: Params,
+    registry: &'a Registry,
     devices: BTreeMap<String, Device>,
+    /// For each blade, the other blade whose rows update the BMC of both.
+    carriers: BTreeMap<String, String>,
     count: usize,
     term: u64,
 }
@@ -96,7 +102,9 @@ pub async fn run(run: &Run, plan: &Value) -> Result<Value, JobError> {
     let [others, members] = run.decided("order", order).await?;
     let (params, count) =
         (plan["params"].as_object().cloned().unwrap_or_default(), others.len() + members.len());
-    let rollout = Rollout { run, rows, params, devices, count, term: run.world().master().1 };
+    let (carriers, term) = (blades::carriers(&devices, &rows), run.world().master().1);
+    let rollout =
+        Rollout { run, rows, params, registry: &registry, devices, carriers, count, term };
     let at_once = run.param("batch").map_or(1, |_| Batches::of(run, count).size.min(AT_ONCE_MAX));
     let mut ends = Ends::new();
     rollout.work(&others, at_once, &mut ends).await?;
@@ -128,9 +136,13 @@ impl Rollout<'_> {
             while live.len() < at_once
                 && (failures as i64) < failures_max
                 && self.run.to_stop().is_none()
-                && let Some(name) = new.pop()
+                && let Some(at) = new.iter().rposition(|name| !self.waits(name, names, ends))
             {
-                live.push(self.machine(name));
+                let name = new.remove(at);
+                match self.lost_bmc(name, ends) {
+                    Some(end) => ends.extend([(name.clone(), end)]),
+                    None => live.push(self.machine(name)),
+                }
             }
             self.tell_progress(ends.len(), failures)?;
             let end = match select(live.next(), world.pause(4 * TICK_MS)).await {
@@ -142,6 +154,28 @@ impl Rollout<'_> {
             let Some(end) = end else { return Ok(()) };
             ends.extend([end?]);
         }
+    }
+
+    /// Whether a blade waits for the update of its BMC by another machine of this `turn`.
+    fn waits(&self, name: &str, turn: &[String], ends: &Ends) -> bool {
+        self.carriers
+            .get(name)
+            .is_some_and(|other| !ends.contains_key(other) && turn.contains(other))
+    }
+
+    /// The end of a blade whose BMC was not updated well.
+    fn lost_bmc(&self, name: &str, ends: &Ends) -> Option<End> {
+        let other = self.carriers.get(name)?;
+        let targets = &ends.get(other)?.targets;
+        let is_well =
+            |row: &Row| targets[&row.target]["result"].as_str().is_some_and(rows::is_well);
+        (!self.rows[other].iter().filter(|row| blades::updates_all(row)).all(is_well)).then(|| {
+            End {
+                outcome: Some(Outcome::Declined),
+                why: Some("the update of its BMC did not end well".to_owned()),
+                ..End::default()
+            }
+        })
     }
 
     /// An error ends a run that another master has overtaken.
@@ -162,7 +196,7 @@ impl Rollout<'_> {
     }
 
     fn part(&self, name: &String) -> Part {
-        let bmc = |name: &String| Some(&self.devices.get(name)?.target.bmc.as_ref()?.address);
+        let bmc = |name: &String| blades::bmc(&self.devices, name);
         let is_near =
             |other: &&String| *other != name && bmc(other).is_some() && bmc(other) == bmc(name);
         let rows = Vec::from_iter(self.rows[name].iter().filter(|row| row.is_ready()));
@@ -191,12 +225,16 @@ impl Rollout<'_> {
     async fn machine(&self, name: &String) -> Result<(String, End), JobError> {
         let end = async {
             self.run.world().record(&format!("begun {name}"), Value::Null).await?;
+            let was_drained = self.was_drained(name).await?;
             let end = match self.run.world().part(self.part(name)).await {
                 Ok(record) => End {
                     outcome: record.outcome,
                     why: record.result.result_desc.clone(),
                     targets: json!(record.result.result_output),
-                    held: self.until_back(name, &record.job).await?,
+                    held: match self.until_back(name, &record.job).await? {
+                        None if !was_drained => self.foreign_drain(name).await,
+                        held => held,
+                    },
                 },
                 Err(error) => End {
                     outcome: Some(error.outcome()),
@@ -207,6 +245,22 @@ impl Rollout<'_> {
             self.check_term().and(Ok(end))
         };
         Ok((name.clone(), self.run.decided(&format!("end {name}"), end).await?))
+    }
+
+    /// Why Slurm gives a machine no jobs, unless a job of this cluster is the reason.
+    async fn foreign_drain(&self, name: &str) -> Option<String> {
+        let machine = Machine::new(self.run, self.registry, &CALL, self.devices.get(name)?);
+        let reason = drain::ask(&machine, 0).await.ok()?.foreign_reason?;
+        Some(format!("Slurm keeps it drained: {reason}"))
+    }
+
+    /// Whether somebody else had drained the machine before its update began.
+    async fn was_drained(&self, name: &str) -> Result<bool, JobError> {
+        if self.devices.get(name).is_none_or(|device| device.entry.scheduler.is_none()) {
+            return Ok(false);
+        }
+        let look = async { Ok(self.foreign_drain(name).await.is_some()) };
+        self.run.decided(&format!("drained {name}"), look).await
     }
 
     async fn until_back(&self, name: &str, job: &str) -> Result<Option<String>, JobError> {
@@ -249,13 +303,16 @@ impl Rollout<'_> {
         );
         output["held"] = json!(held);
         let are_all = |words: &[&str]| results.iter().all(|one| words.contains(&one.as_str()));
+        // A fleet that is up to date stays so, whatever the plan says of one silent BMC.
+        let has = |result: &str| !output["counts"][result].is_null();
+        let is_declined = has("declined") && !(results.is_empty() && has("already"));
         let outcome = match self.run.to_stop() {
-            None if are_all(&["declined", "not_run"])
-                && !output["counts"]["declined"].is_null() =>
-            {
+            None if are_all(&["declined", "not_run"]) && is_declined && held.is_empty() => {
                 Outcome::Declined
             }
-            _ if are_all(&["updated", "already"]) && held.is_empty() => return Ok(output),
+            _ if results.iter().all(|one| rows::is_well(one)) && held.is_empty() => {
+                return Ok(output);
+            }
             _ if results.iter().any(|one| one == "unknown") => Outcome::Indeterminate,
             stop => stop.map_or(Outcome::Failed, |stop| stop.outcome()),
         };

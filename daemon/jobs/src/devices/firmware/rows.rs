@@ -52,6 +52,11 @@ impl Row {
     }
 }
 
+/// Whether a result says that the target runs the image's version.
+pub fn is_well(result: &str) -> bool {
+    ["updated", "already"].contains(&result)
+}
+
 /// Each different row once, with the host list `devices`.
 pub fn fold<'a, T: Ord + Serialize>(rows: impl IntoIterator<Item = (&'a str, T)>) -> Vec<Value> {
     let mut alike: BTreeMap<T, Vec<&str>> = BTreeMap::new();

@@ -9,17 +9,22 @@ use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::declaration::Params;
 use tiebeam_devices::entry::Device;
+use tiebeam_devices::firmware::verdict::DARK_LOOKS;
 use tiebeam_devices::hold::Hold;
 use tiebeam_devices::order::{Question, Survey};
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::table::Query;
-use tiebeam_proto::RpcError;
+use tiebeam_proto::{Outcome, RpcError};
 
 /// Why a BMC gets no image now.
-pub fn of_bmc(Seen { firmware, .. }: &Seen, params: &Params) -> Option<String> {
-    let defect = firmware.defect.as_ref().filter(|_| !given::flag(params, "unhealthy"));
-    let defect = defect.map(|what| format!("{what}; `unhealthy: true` passes that"));
-    firmware.obstacle.clone().or(firmware.unrest()).or(defect)
+pub fn of_bmc(seen: &Seen, params: &Params) -> Option<String> {
+    seen.firmware.obstacle.clone().or(seen.firmware.unrest()).or(of_health(seen, params))
+}
+
+/// Why a machine is too ill for an image or a restart.
+pub fn of_health(seen: &Seen, params: &Params) -> Option<String> {
+    let defect = seen.firmware.defect.as_ref().filter(|_| !given::flag(params, "unhealthy"));
+    defect.map(|what| format!("{what}; `unhealthy: true` passes that"))
 }
 
 /// Why a user's update does not get a device. The hold of a job that has ended is taken over.
@@ -29,6 +34,30 @@ pub fn of_hold(state: &State, device: &str, user: &str) -> Option<String> {
         hold.job.as_ref().and_then(|job| state.live_job(job)).is_some_and(|job| !job.has_ended());
     let other = hold.personal().filter(|person| person.by != user).or(is_live.then_some(&hold))?;
     Some(format!("{device} is {other}"))
+}
+
+/// Whether a flash on a device has just ended unknown. No look shows a write without a task, or a
+/// shutdown that has begun. The time is one look shorter than the wait for rest, which outlasts it.
+pub fn may_go_on(machine: &Machine<'_>, device: &str) -> bool {
+    let world = machine.run.world();
+    let lasts_us = u64::from(DARK_LOOKS - 1) * machine.device.entry.look_ms() * 1000;
+    world.newest().acts_on(device).last().is_some_and(|act| {
+        act.aim.verb == "firmware"
+            && act.outcome == Outcome::Indeterminate
+            && world.clock_us() < act.ended_us + lasts_us
+    })
+}
+
+/// Why a BMC that may still write gets no further machine's images. No other blade is named.
+pub fn of_unknown(machine: &Machine<'_>) -> Option<String> {
+    let state = machine.run.world().newest();
+    let own = machine.device.target.bmc.as_ref().map(|bmc| &bmc.address);
+    let is_behind_own = |name: &str| {
+        let device = Registry::for_one(&state.config, name).device(name);
+        device.is_ok_and(|device| device.target.bmc.as_ref().map(|bmc| &bmc.address) == own)
+    };
+    let is_unsure = state.acts.keys().any(|name| may_go_on(machine, name) && is_behind_own(name));
+    is_unsure.then(|| "an update on its BMC has just ended unknown, and may go on".to_owned())
 }
 
 /// The checks of `require`.

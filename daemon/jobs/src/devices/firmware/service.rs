@@ -63,6 +63,7 @@ async fn prepare(machine: &Machine<'_>) -> Result<Hold, JobError> {
         decline_if(wait.has_lasted(STALL_LOOKS).then(|| why.clone()))?;
         wait.pause(0, &format!("{}: {why}", machine.name())).await.and(go_on(machine))?;
     }
+    decline_if(rules::of_unknown(machine))?;
     decline_if(rules::of_bmc(&flash::first_look(machine).await?, run.params()))?;
     let majority = members::hear_majority(machine).await;
     go_on(machine).and(majority)?;

@@ -1,9 +1,11 @@
 //! The end of an update: the machine is back, and three looks agree on its version.
 
 use super::super::look::Seen;
+use super::super::wait::Wait;
 use super::operation::Operation;
 use super::restart;
 use crate::JobError;
+use crate::devices::act::members;
 use tiebeam_devices::act::{Power, Step};
 use tiebeam_devices::firmware::inventory::Phase;
 use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, LAG_LOOKS, Runs};
@@ -55,19 +57,34 @@ async fn doubt(operation: &Operation<'_>, seen: &Seen) -> Result<Option<String>,
     Ok(if is_as_before { seen.firmware.unrest() } else { seen.unrest() })
 }
 
+/// A member's restart holds the lock `nodes`, which `node_remove` needs if the machine is dead.
+fn check_member(operation: &Operation<'_>, away: Wait<'_>, why: &str) -> Result<(), JobError> {
+    let machine = operation.machine;
+    let is_late = away.has_lasted_s(machine.device.entry.up_s());
+    match is_late && operation.was_down && members::at_stake(machine).is_some() {
+        true => Err(JobError::Indeterminate(format!("it is a member, and up_s is over: {why}"))),
+        false => Ok(()),
+    }
+}
+
 async fn read(operation: &Operation<'_>, may_revive: bool) -> Result<Read, JobError> {
-    let (wait, mut powered) = (operation.wait(), operation.wait());
+    let (wait, mut powered, mut away) = (operation.wait(), operation.wait(), operation.wait());
     let (mut last, mut agreeing, mut steady) = (None, 0, operation.wait());
     loop {
         let seen = operation.see().await?;
         let tasks = &seen.firmware.tasks;
+        let is_writing = tasks.iter().any(|task| task.phase == Phase::Running);
         // Some BMCs keep the machine off while they write.
-        if !seen.has_power("off") || tasks.iter().any(|task| task.phase == Phase::Running) {
+        if !seen.has_power("off") || is_writing {
             powered = operation.wait();
         } else if may_revive && should_be_on(operation) && powered.has_lasted(AGREEING_LOOKS) {
             return Ok(None);
         }
         let doubt = doubt(operation, &seen).await?;
+        match &doubt {
+            Some(why) if !is_writing => check_member(operation, away, why)?,
+            _ => away = operation.wait(),
+        }
         let runs = operation.runs(&seen).filter(|_| doubt.is_none());
         if runs != last {
             (last, agreeing, steady) = (runs.clone(), 0, operation.wait());

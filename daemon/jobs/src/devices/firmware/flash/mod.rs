@@ -68,12 +68,15 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
 async fn steps(operation: &mut Operation<'_>) -> Result<String, JobError> {
     Box::pin(write::write(operation)).await?;
     Box::pin(restart::restart(operation)).await?;
-    let version = Box::pin(confirm::confirm(operation)).await?;
+    let version = match Box::pin(confirm::confirm(operation)).await {
+        Err(error) if error.outcome() != Outcome::Failed => return Err(error),
+        definite => definite,
+    };
     operation.may_write = false;
     if let Err(error) = Box::pin(restart::leave_as_found(operation)).await {
         operation.machine.run.warn(error.to_string());
     }
-    Ok(version)
+    version
 }
 
 /// The end of a job that cannot go on, by what the BMC may still do with the image.
@@ -96,8 +99,7 @@ async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, 
         let answer = machine.send("withdraw", (step, RESTORING), machine.actor()).await?;
         if answer.sent == Sent::All {
             let text = format!("{why}; the task that waited in the BMC is deleted");
-            let is_going_down = is_stopped && operation.may_be_off;
-            return Ok(if is_going_down {
+            return Ok(if operation.may_be_off && !is_definite {
                 JobError::Indeterminate(text)
             } else {
                 JobError::Failed(text)

@@ -1,23 +1,37 @@
 //! The restart that makes written firmware run. No ladder is climbed: a harder rung could cut the
 //! power of a machine that writes its flash.
 
-use super::super::rules;
+use super::super::{look, rules};
 use super::operation::{Operation, receipt};
 use crate::JobError;
-use crate::devices::act::machine::{Answer, REQUEST, Sent};
-use crate::devices::act::members;
+use crate::devices::act::machine::{Answer, Machine, REQUEST, Sent};
+use crate::devices::act::{members, rules as acts};
 use tiebeam_devices::act::{Power, Step, Update};
 use tiebeam_devices::firmware::image::Restart;
-use tiebeam_devices::firmware::inventory::Phase;
+use tiebeam_devices::firmware::inventory::{Depth, Phase};
 use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, Runs};
 use tiebeam_devices::rung::Rung;
 use tiebeam_devices::sight::Sight;
+use tiebeam_proto::Outcome;
 
 /// Times that a request is tried which certainly did not leave its member.
 const TRIES: u32 = 3;
 
 /// Sends the restart, if one is needed, and waits until the machine was down.
 pub async fn restart(operation: &mut Operation<'_>) -> Result<(), JobError> {
+    match Box::pin(bring_down(operation)).await {
+        // A staged image is withdrawn. Any other stays, which whoever plans again must know.
+        Err(error) if error.outcome() == Outcome::Declined && !operation.was_down => {
+            let then = if operation.is_staged { "" } else { "; the next restart runs it" };
+            Err(JobError::Failed(format!(
+                "the image is in the BMC, but its restart is declined ({error}){then}"
+            )))
+        }
+        ended => ended,
+    }
+}
+
+async fn bring_down(operation: &mut Operation<'_>) -> Result<(), JobError> {
     let (machine, kind) = (operation.machine, operation.image.restart());
     if kind == Restart::None && operation.is_staged {
         return Err(JobError::failed(
@@ -78,7 +92,11 @@ async fn is_needed(operation: &Operation<'_>) -> Result<Option<Sight>, JobError>
                 () if is_new && is_done => break,
                 () if sight.has_power("off") => return Ok(Some(sight)),
                 () if sight.has_power("on") && (sight.is_up() || !before.is_up()) => {
-                    return rules::check_required(operation.machine).await.and(Ok(Some(sight)));
+                    let Some(why) = acts::in_use(operation.machine).await? else {
+                        return check_well(operation.machine).await.and(Ok(Some(sight)));
+                    };
+                    operation.pause(wait, 60, &format!("it is in use: {why}")).await?;
+                    continue;
                 }
                 () => "it is not up, and may restart by itself",
             }
@@ -86,6 +104,13 @@ async fn is_needed(operation: &Operation<'_>) -> Result<Option<Sight>, JobError>
         operation.pause(wait, 60, state).await?;
     }
     Ok(None)
+}
+
+/// A machine may have fallen ill while its image was written.
+async fn check_well(machine: &Machine<'_>) -> Result<(), JobError> {
+    let seen = look::one(machine, Depth::Full).await?.ok();
+    acts::decline_if(seen.and_then(|seen| rules::of_health(&seen, machine.run.params())))?;
+    rules::check_required(machine).await
 }
 
 /// Sends a step when the BMC answers.
@@ -139,10 +164,23 @@ async fn take_down(operation: &mut Operation<'_>, sight: &Sight) -> Result<bool,
             operation.may_be_off = boot.is_none();
             match machine.decided("down", goes_down(operation, boot)).await? {
                 true => Ok(boot.is_none()),
-                false => Err(refused("the machine did not go down for its restart", &answer.said)),
+                false if boot.is_none() && has_client_error(&answer) => {
+                    Err(refused("the restart is refused", &answer.said))
+                }
+                // The request is out, so the machine may go down at any later time.
+                false => Err(JobError::Indeterminate(format!(
+                    "the image is in the BMC, but the machine has not gone down yet ({})",
+                    answer.said
+                ))),
             }
         }
     }
+}
+
+/// Whether the BMC said no to a power request, whose output is `sent KIND: STATUS …`.
+fn has_client_error(answer: &Answer) -> bool {
+    let status = answer.output.split_once(": ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
+    matches!(status, Some(400..500_u16))
 }
 
 /// Whether this boot ends in time; without one, whether the power goes off.

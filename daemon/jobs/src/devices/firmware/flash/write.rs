@@ -184,6 +184,8 @@ impl Sending {
                     Written::Failed(format!("the BMC says: {}{}", task.said, self.evidence(given)))
                 }
                 (Some(_), Some(Given::Whole) | None) => Written::Yes,
+                // A BMC may fetch by ranges, and need only a part of a file for several models.
+                (Some(task), Some(Given::Part)) if task.phase == Phase::Done => Written::Yes,
                 (_, Some(Given::Whole) | None) if quiet.has_lasted(DARK_LOOKS) => Written::Yes,
                 (task, _)
                     if quiet.has_lasted(if given == Some(Given::Nothing) {
