@@ -29,6 +29,7 @@ impl Delete {
             question: format!("Delete {}?", self.path),
             reason: self.reason,
             yes: self.yes,
+            read_at: None,
         };
         wish.make(session, |expected| {
             params([("path", json!(self.path)), ("expect_revision", expected)])

@@ -3,7 +3,7 @@
 use super::super::exit::Exit;
 use super::super::failure::Failure;
 use super::super::session::Session;
-use super::wish::Wish;
+use super::wish::{Wish, last_change};
 use super::{params, run_job};
 use crate::StartOptions;
 use serde_json::{Value, json};
@@ -30,6 +30,7 @@ pub struct Edit {
 
 impl Edit {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let read_at = Some(last_change(session, &self.path)?);
         let asked = params([("path", json!(self.path))]);
         let found = run_job(session, "config_get", asked, &StartOptions::default())?;
         let before = jobfile::yaml(&found.result_output.unwrap_or(json!({})));
@@ -49,6 +50,7 @@ impl Edit {
             question: format!("Put this in place of {}?", self.path),
             reason: self.reason,
             yes: false,
+            read_at,
         };
         let made = wish.make(session, |expected| {
             let mut params = params([("path", json!(self.path)), ("expect_revision", expected)]);

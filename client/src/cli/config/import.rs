@@ -48,6 +48,7 @@ impl Import {
             question: format!("Merge this into {path}?"),
             reason: self.reason,
             yes: self.yes,
+            read_at: None,
         };
         wish.make(session, |expected| {
             let (value, nulls) = (value.clone(), nulls.clone());

@@ -93,9 +93,13 @@ fn as_shown(shown: &Value, now: &Value) -> Result<(), Failure> {
     if without_new_secrets(shown) == without_new_secrets(now) {
         return Ok(());
     }
-    let text = "the configuration has changed since the diff was shown; nothing was done";
-    let error = RpcError::new(ErrorCode::Conflict, text);
-    Err(Failure::Call(Error::Rpc(error.hint("run it again, and look at the new diff"))))
+    let text = "the configuration has changed since the diff was shown";
+    Err(conflict(text, "run it again, and look at the new diff"))
+}
+
+fn conflict(text: &str, hint: &str) -> Failure {
+    let error = RpcError::new(ErrorCode::Conflict, format!("{text}; nothing was done"));
+    Failure::Call(Error::Rpc(error.hint(hint)))
 }
 
 /// A diff without what it shows of secrets that it puts in: that is another text in each plan.

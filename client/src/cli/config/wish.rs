@@ -6,7 +6,7 @@ use super::super::failure::Failure;
 use super::super::prompt;
 use super::super::screen::Screen;
 use super::super::session::{Session, tell};
-use super::{note_revision, params, plan_again, run_job, set};
+use super::{conflict, note_revision, params, plan_again, run_job, set};
 use crate::StartOptions;
 use serde_json::{Value, json};
 
@@ -22,6 +22,8 @@ pub(super) struct Wish<'a> {
     pub reason: Option<String>,
     /// Nobody is asked.
     pub yes: bool,
+    /// The [`last_change`] at the time when the person read the old value, if that was earlier.
+    pub read_at: Option<Value>,
 }
 
 impl Wish<'_> {
@@ -33,6 +35,11 @@ impl Wish<'_> {
         params: impl Fn(Value) -> Value,
     ) -> Result<Exit, Failure> {
         let last_change = last_change(session, self.path)?;
+        if self.read_at.is_some_and(|then| then != last_change) {
+            let text = format!("{} was changed while the editor was open", self.path);
+            let hint = format!("`tiebeam config log {}` names the change; edit again", self.path);
+            return Err(conflict(&text, &hint));
+        }
         let diff = &planned(session, self.job, params(Value::Null))?;
         if diff.as_array().is_some_and(Vec::is_empty) {
             session.note("nothing to change");
@@ -98,7 +105,7 @@ fn change(
 
 /// The revision of the last change at or below a path, asked for before the diff is made: what
 /// comes in between is then a conflict too. Null if it is longer ago than the log looks back.
-fn last_change(session: &mut Session, path: &str) -> Result<Value, Failure> {
+pub(super) fn last_change(session: &mut Session, path: &str) -> Result<Value, Failure> {
     let params = params([("path", json!(path)), ("limit", json!(1))]);
     let log = run_job(session, "config_log", params, &StartOptions::default())?;
     Ok(log.result_output.map(|list| list[0]["revision"].clone()).unwrap_or_default())
