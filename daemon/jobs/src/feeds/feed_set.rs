@@ -13,13 +13,16 @@ use tiebeam_proto::RpcError;
 
 /// The master reads the whole history once for each feed.
 const FEEDS_MAX: usize = 32;
+/// The fields that an empty text takes away.
+const REMOVABLE: [&str; 2] = ["secret", "authority"];
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "feed_set",
         summary: "Send the history to a webhook, a chat, a mailbox or a file",
         description: "A new feed begins with this job. An existing feed keeps its cursor, and the \
-                      fields that are not given. Nothing is lost while the receiver is away.",
+                      fields that are not given. An empty `secret` or `authority` is removed. \
+                      Nothing is lost while the receiver is away.",
         params: &[
             entry::NAME,
             Param::may("to", Type::Line, "a URL, a mail address, file or syslog")
@@ -60,9 +63,16 @@ fn is_key(secret: &str) -> bool {
         && key.trim_end_matches('=').chars().all(|c| c.is_ascii_alphanumeric() || "+/".contains(c))
 }
 
+/// Whether the call takes a field away.
+fn removes(params: &Params, key: &str) -> bool {
+    REMOVABLE.contains(&key) && params.get(key).is_some_and(|text| text == "")
+}
+
 /// The open fields that the call sets.
 fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError> {
-    let (all, text) = (feeds(state), |key: &str| params.get(key).and_then(Value::as_str));
+    let all = feeds(state);
+    let text =
+        |key: &str| params.get(key).and_then(Value::as_str).filter(|_| !removes(params, key));
     let old = all.get(entry::name(params)).map(|feed| feed.form);
     let form = params
         .get("as")
@@ -121,8 +131,13 @@ async fn feed_set(run: Run) -> Result<Value, JobError> {
     for (key, value) in fields(&run.state(), run.params())? {
         run.set(&at.child(&key), value)?;
     }
-    for key in ["to", "secret"] {
+    for key in ["to", "secret"].into_iter().filter(|key| !removes(run.params(), key)) {
         run.param(key).map_or(Ok(()), |value| run.set_secret(&at.child(key), value))?;
+    }
+    for key in REMOVABLE.into_iter().filter(|key| removes(run.params(), key)) {
+        if run.state().config.get(&at.child(key)).is_some() {
+            run.remove(&at.child(key))?;
+        }
     }
     Ok(Value::Null)
 }

@@ -108,6 +108,8 @@ async fn send_page(
         Some(receiver) => receiver,
         None => receiver.insert(Receiver::of(engine, name)?),
     };
+    // Asked before the reading, which passes over gaps: one may be filled right after it.
+    let gaps = engine.history.gaps(engine.board.state().chain.floor_index.max(1));
     let read = tokio::task::spawn_blocking(move || history.range(from, to))
         .await
         .map_err(|error| error.to_string())?;
@@ -115,7 +117,7 @@ async fn send_page(
     // Asked after the reading, so that no cut slips in between.
     let floor = engine.board.state().chain.floor_index;
     let cut = (from < floor).then(|| (from, floor - 1));
-    let gap = cut.or(engine.history.gaps(floor.max(1)).into_iter().find(|(_, last)| *last >= from));
+    let gap = cut.or(gaps.into_iter().find(|(_, last)| *last >= from));
     if let Some((_, last)) = gap.filter(|(first, _)| *first <= from) {
         if cut.is_none() && !voters::is_only_voter(&engine.board.state(), engine.identity.node_id) {
             return Err(format!("records {from} to {last} are not on the master yet"));
