@@ -12,7 +12,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::select::Selector;
-use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::record::{JobRecord, Mode};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
@@ -103,14 +103,16 @@ fn search(
 ) -> Result<Page, HistoryError> {
     let Request { filter, cursor, limit } = request;
     let mut page = engine.history.search(filter, visible_to, cursor.as_deref(), *limit)?;
-    // Callers write reasons too, so only the record proves that a job is a part.
-    for summary in page.records.iter_mut().filter(|summary| summary["reason"].is_string()) {
-        let may_be_part = filter.whole.is_some()
-            || summary["reason"].as_str().is_some_and(|why| why.contains("part of "));
-        if let Some((record, _)) =
-            summary["job"].as_str().filter(|_| may_be_part).and_then(|id| engine.job(id).ok()?)
-        {
-            note_whole(summary, &record);
+    // The indexes know neither parts nor dry runs, so the records of the candidates are read.
+    for summary in &mut page.records {
+        let reason = summary["reason"].as_str();
+        let may_be_part =
+            reason.is_some_and(|why| filter.whole.is_some() || why.contains("part of "));
+        let may_be_dry = summary["revision"].is_null()
+            && ["modify", "act"].iter().any(|kind| summary["kind"] == *kind);
+        let id = summary["job"].as_str().filter(|_| may_be_part || may_be_dry);
+        if let Some((record, _)) = id.and_then(|id| engine.job(id).ok()?) {
+            note_from_record(summary, &record);
         }
     }
     page.records
@@ -195,8 +197,16 @@ fn summary(record: &JobRecord, stage: &str) -> Value {
         "revision": record.result.result_revision,
         "reason": record.reason,
     });
-    note_whole(&mut summary, record);
+    note_from_record(&mut summary, record);
     summary
+}
+
+/// Adds what only parts and dry runs have.
+fn note_from_record(summary: &mut Value, record: &JobRecord) {
+    note_whole(summary, record);
+    if record.mode == Mode::DryRun {
+        summary["mode"] = json!(record.mode);
+    }
 }
 
 #[cfg(test)]
