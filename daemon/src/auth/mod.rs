@@ -360,6 +360,12 @@ impl Authenticator {
         self.note(Fact::LoginFailed, user, source, None);
     }
 
+    /// Notes the user whom a code of the console has logged in, or that a code was wrong.
+    pub fn note_code(&self, user: Option<&str>, source: &str) {
+        let fact = if user.is_some() { Fact::Login } else { Fact::LoginFailed };
+        self.note(fact, user.unwrap_or_default(), source, Some("code"));
+    }
+
     /// Notes that a node showed a wrong token to join, and waits as after a wrong password.
     pub async fn join_refused(&self, source: &str) {
         self.note(Fact::LoginFailed, "", source, Some("join"));

@@ -13,6 +13,7 @@ use crate::home::keys::{KeyError, one_time_hash};
 use crate::home::secret::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, Serialize};
+use tiebeam_core::State;
 
 /// How long a token lives if nothing is asked for, in seconds: a working day.
 pub const TTL_DEFAULT_S: u64 = 8 * 3600;
@@ -22,6 +23,8 @@ pub const TTL_MAX_S: u64 = 24 * 3600;
 const TOKEN_BYTES_MAX: usize = 1024;
 /// What a token begins with.
 const PREFIX: &str = "tb1.";
+/// Stands between the id of a login and that of a session which was made from the login.
+const TIE: char = '/';
 
 /// What a token says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,11 +70,26 @@ impl Claims {
         Ok(Claims { user: user.to_owned(), credential_revision, expires_us, id, bound: None })
     }
 
+    /// Makes the token end with the token `parent`, too.
+    pub fn tie_to(&mut self, parent: &str) {
+        self.id = format!("{}{TIE}{}", root(parent), self.id);
+    }
+
     /// Whether the token counts with this key: a session only with its own, any other with none.
     pub fn counts_with(&self, key: Option<&str>, now_us: u64) -> bool {
         self.bound.as_ref().map(|bound| &bound.key_hash) == key.map(one_time_hash).as_ref()
             && self.bound.as_ref().is_none_or(|bound| now_us < bound.idle_us)
     }
+}
+
+/// The id of the login that a token was made from, or else its own.
+fn root(id: &str) -> &str {
+    id.split_once(TIE).map_or(id, |(root, _)| root)
+}
+
+/// Whether a token was ended, or the login that it was made from.
+pub fn is_ended(state: &State, id: &str) -> bool {
+    state.revoked.contains_key(id) || state.revoked.contains_key(root(id))
 }
 
 /// Why a token is not good. For a client all of these are 401.

@@ -45,7 +45,7 @@ pub fn standing(engine: &Engine, caller: &Caller) -> Standing {
 /// By cluster time, as at the login: the wall clocks of two nodes may be years apart.
 fn standing_at(state: &State, clock_us: u64, caller: &Caller) -> Standing {
     let revoked = match &caller.via {
-        Via::Bearer { token_id } => state.revoked.contains_key(token_id.as_str()),
+        Via::Bearer { token_id } => auth::token::is_ended(state, token_id),
         Via::Certificate { .. } => !takes_certificates(state),
         Via::Basic | Via::Unix { .. } => false,
     };

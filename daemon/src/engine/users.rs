@@ -68,7 +68,7 @@ impl Users for StateUsers {
     }
 
     fn token_revoked(&self, id: &str) -> bool {
-        self.board.state().revoked.contains_key(id)
+        crate::auth::token::is_ended(&self.board.state(), id)
     }
 
     fn now_us(&self) -> u64 {

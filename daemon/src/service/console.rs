@@ -4,6 +4,7 @@ use super::clients::{call_anywhere, log_in};
 use crate::auth::token;
 use crate::engine::codes::Grant;
 use crate::engine::{Engine, logins};
+use crate::pipeline::submit::source_text;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -23,6 +24,14 @@ fn redeem(engine: &Engine, code: &str) -> Option<Grant> {
     engine.codes.redeem(code).filter(|grant| grant.call.caller.as_ref().is_some_and(is_good))
 }
 
+/// The browser may be on another machine than the code's maker, so this is a login of its own.
+fn log_in_by_code(engine: &Engine, code: &str, source: Source) -> Result<Arc<Caller>, LoginError> {
+    let grant = redeem(engine, code).filter(|grant| grant.output.is_none());
+    let caller = grant.and_then(|grant| grant.call.caller);
+    engine.auth.note_code(caller.as_ref().map(|caller| caller.user.as_str()), &source_text(source));
+    caller.ok_or(LoginError::Wrong)
+}
+
 /// A token that counts only with `key`, and what the page has to know.
 pub async fn open_session(
     engine: Arc<Engine>,
@@ -33,10 +42,7 @@ pub async fn open_session(
     let is_renewal = matches!(proof, Proof::Login(Credentials::Session { .. }));
     let caller = match proof {
         Proof::Login(credentials) => log_in(engine.clone(), credentials, source).await?,
-        Proof::Code(code) => {
-            let grant = redeem(&engine, &code).filter(|grant| grant.output.is_none());
-            grant.and_then(|grant| grant.call.caller).ok_or(LoginError::Wrong)?
-        }
+        Proof::Code(code) => log_in_by_code(&engine, &code, source)?,
     };
     let (state, now_us, idle_s) =
         (engine.board.state(), engine.board.clock_us(), engine.settings.load().console.idle_s);
@@ -46,9 +52,11 @@ pub async fn open_session(
     let mut claims = token::Claims::new(&caller.user, caller.credential_revision, ends_us)
         .map_err(|_| LoginError::NoMaster)?;
     claims.bound = Some(token::Bound::new(&key, now_us + idle_s * 1_000_000));
-    // With one id, a logout also ends the tokens from before a renewal.
-    if let (true, Via::Bearer { token_id }) = (is_renewal, &caller.via) {
-        claims.id.clone_from(token_id);
+    match &caller.via {
+        // With one id, a logout also ends the tokens from before a renewal.
+        Via::Bearer { token_id } if is_renewal => claims.id.clone_from(token_id),
+        Via::Bearer { token_id } => claims.tie_to(token_id),
+        _ => {}
     }
     let token = token::write(&engine.keys.cluster, &claims).map_err(|_| LoginError::NoMaster)?;
     let members = state.members.keys().filter_map(|node| {

@@ -100,7 +100,7 @@ def test_a_form_marks_the_wrong_field_and_keeps_a_password_out_of_addresses(page
     assert "1234567890123" not in page.content()
     button(page, "Run again").click()
     expect(page.get_by_label("userid", exact=True)).to_have_value("3001")
-    assert "password" not in page.url
+    assert "password=" not in page.url
 
 
 def test_run_again_says_which_secret_is_not_filled_in(page, cluster):

@@ -145,11 +145,12 @@ class Form {
       });
     /** @type {string[]} */
     const all = order ?? Object.keys(properties);
-    const rest = all.filter(
-      (name, at) =>
-        at >= OPEN_FIELDS && !required.includes(name) && !(name in query) && name !== "password",
-    );
-    return html`${all.filter((name) => !rest.includes(name)).map(one)}
+    const withheld = all.filter((name) => query["-withheld"]?.split(",").includes(name));
+    const open = [...required, ...Object.keys(query), ...withheld, "password"];
+    const rest = all.filter((name, at) => at >= OPEN_FIELDS && !open.includes(name));
+    const hint = `Not filled in, because the record keeps no secrets: ${withheld.join(", ")}.`;
+    return html`${withheld.length ? notice("doubtful", hint) : null}
+      ${all.filter((name) => !rest.includes(name)).map(one)}
       <div class="field">
         <label for="reason">Reason</label
         ><input id="reason" name="-reason" aria-describedby="reason-help" />

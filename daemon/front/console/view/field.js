@@ -48,17 +48,18 @@ export function valueOf(name, schema, text) {
 }
 
 /**
- * What to type for each parameter. A record has only a mark of a secret.
+ * What to type for each parameter. A record has only a mark of a secret: `-withheld` names those.
  * @param {Record<string, any>} params
  * @param {any} [schemas]
  */
 export function typed(params, schemas = {}) {
-  const open = Object.entries(params).filter(
-    ([, value]) => !(isMap(value) && Object.keys(value).join() === "secret"),
+  const withheld = Object.keys(params).filter(
+    (name) => isMap(params[name]) && Object.keys(params[name]).join() === "secret",
   );
-  return Object.fromEntries(
-    open.map(([name, value]) => [name, schemas[name]?.type === "string" ? value : toTyped(value)]),
-  );
+  const open = Object.entries(params)
+    .filter(([name]) => !withheld.includes(name))
+    .map(([name, value]) => [name, schemas[name]?.type === "string" ? value : toTyped(value)]);
+  return { ...Object.fromEntries(open), "-withheld": withheld.join() };
 }
 
 /**

@@ -28,7 +28,7 @@ export function span(milliseconds) {
 export function moment(text) {
   const [, count, unit] = /^(\d{1,5}) *([smhd])$/.exec(text ?? "") ?? [];
   const seconds = { s: 1, m: 60, h: 3600, d: 86400 }[unit];
-  return (
-    new Date(seconds ? Date.now() - Number(count) * seconds * 1000 : (text ?? "")).toJSON() ?? text
-  );
+  // JavaScript reads a bare date as UTC, and one with a time in the browser's zone.
+  const local = (text ?? "").replace(/^\d{4}-\d\d-\d\d$/, "$&T00:00");
+  return new Date(seconds ? Date.now() - Number(count) * seconds * 1000 : local).toJSON() ?? text;
 }
