@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ._target import arguments_from_environment
+from ._target import arguments_from_environment, member_url
 
 SOCKET = "/var/lib/tiebeam/tiebeam.sock"
 
@@ -19,16 +19,12 @@ def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
     Raises:
         ValueError: Neither variables, nor a login, nor a socket name a cluster.
     """
-    if environ.get("TIEBEAM_URL") or environ.get("TIEBEAM_DEV"):
-        found = arguments_from_environment(environ)
-        if token_file := environ.get("TIEBEAM_TOKEN_FILE"):
-            found.pop("password_file", None)
-            found["token"] = Path(token_file).read_text(encoding="utf-8")
-        return found, None
     home = Path(environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "tiebeam"
     cluster = environ.get("TIEBEAM_CLUSTER")
     file = (home / "clusters" / cluster if cluster else home) / "client.yaml"
     kept = _read(file.read_text(encoding="utf-8-sig")) if file.exists() else {}
+    if environ.get("TIEBEAM_URL") or environ.get("TIEBEAM_DEV"):
+        return _named(kept, environ), None
     if kept.get("url"):
         return _arguments(_overridden(kept, environ)), None
     if cluster:
@@ -39,12 +35,30 @@ def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
     return {"urls": "https://localhost", "learn": False}, socket
 
 
+def _named(kept: dict[str, list[str]], environ: Mapping[str, str]) -> dict[str, Any]:
+    """The cluster that the variables name. The kept login counts only if it is for that one."""
+    found = arguments_from_environment(environ)
+    found["urls"] += environ.get("TIEBEAM_MEMBERS", "").replace(",", " ").split()
+    if token_file := environ.get("TIEBEAM_TOKEN_FILE"):
+        found.pop("password_file", None)
+        found["token"] = Path(token_file).read_text(encoding="utf-8")
+    login = _arguments(_overridden(kept, environ)) if kept.get("url") else {"urls": []}
+    is_known = set(map(member_url, login["urls"])) & set(map(member_url, found["urls"]))
+    return {**login, **found} if is_known and not environ.get("TIEBEAM_DEV") else found
+
+
+def _is_other_ca(named: list[str], kept: list[str]) -> bool:
+    files = [Path(name) for name in named + kept]
+    return len({file.read_bytes() if file.exists() else file for file in files}) > 1
+
+
 def _overridden(kept: dict[str, list[str]], environ: Mapping[str, str]) -> dict[str, list[str]]:
-    """Variables outweigh the kept login, whose secrets are never sent for another user."""
+    """Variables outweigh the kept login, whose secrets are never sent for another user or CA."""
     secrets = {"password_file", "token_file"}
     names = {key: f"TIEBEAM_{key.upper()}" for key in ("ca", "user", *secrets)}
     given = {key: [environ[name]] for key, name in names.items() if environ.get(name)}
-    if given.keys() & secrets or given.get("user", kept.get("user")) != kept.get("user"):
+    is_other = given.get("user", kept.get("user")) != kept.get("user")
+    if given.keys() & secrets or is_other or _is_other_ca(given.get("ca", []), kept.get("ca", [])):
         kept = {key: kept[key] for key in ("url", "members", "ca", "user") if key in kept}
     return {**kept, **given}
 
