@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 NOTICE = re.compile(r"(un)?licen[cs]e|copying|copyright|notice", re.IGNORECASE)
 
@@ -22,6 +23,17 @@ def notices(folder: Path) -> list[Path]:
     return sorted(path for path in found if path.is_file() and path.suffix != ".rs")
 
 
+def notice_of_bare(crate: dict[str, Any]) -> str:
+    """For a crate that names its licence and ships no text."""
+    holders = ", ".join(crate["authors"]) or f"the authors of {crate['name']}"
+    choices = re.split(r" OR |/", crate["license"])
+    if "MIT" in choices:
+        return f"Copyright (c) {holders}\n\n{Path('etc/debian/MIT').read_text()}"
+    if "Apache-2.0" in choices:
+        return Path("LICENSE").read_text()
+    sys.exit(f"{crate['name']} ships no text of {crate['license']}; add one to etc/debian")
+
+
 def main(program: str) -> None:
     tree = cargo("tree", "-p", program, "--edges=normal,no-proc-macro", "--prefix=none")
     linked = {" ".join(line.split()[:2]) for line in tree.splitlines()}
@@ -33,8 +45,10 @@ def main(program: str) -> None:
         name = f"{crate['name']} v{crate['version']}"
         if name in linked and crate["source"]:
             print(f"{name}: {crate['license']}")
-            for path in notices(Path(crate["manifest_path"]).parent):
-                texts.setdefault(path.read_text("utf-8", "replace"), []).append(name)
+            paths = notices(Path(crate["manifest_path"]).parent)
+            shipped = [path.read_text("utf-8", "replace") for path in paths]
+            for text in shipped or [notice_of_bare(crate)]:
+                texts.setdefault(text, []).append(name)
     for text, names in texts.items():
         print(f"\n{'=' * 79}\n{', '.join(dict.fromkeys(names))}\n\n{text}")
 
