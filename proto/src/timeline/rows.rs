@@ -138,6 +138,8 @@ fn row(placed: &Placed, names: &Names) -> Option<Row> {
     let who = seen.user.clone().unwrap_or_default();
     let (kind, text) = match seen.outcome {
         Some(Outcome::Ok) if seen.kind == Some(Kind::Act) => (RowKind::Act, done(seen, names)),
+        // A permit, for one, is no part of the configuration.
+        Some(Outcome::Ok) if seen.change.is_empty() => (RowKind::Change, done(seen, names)),
         Some(Outcome::Ok) => (RowKind::Change, changes(&seen.change)),
         outcome => (RowKind::Failed, failure(seen, outcome, names)),
     };

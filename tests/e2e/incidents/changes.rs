@@ -77,6 +77,23 @@ fn a_job_fails_after_a_change_of_what_it_uses() {
 }
 
 #[test]
+fn a_job_that_still_runs_is_named_to_those_who_may_see_it() {
+    let mut cluster = TestCluster::start(1, &options());
+    let login = cluster.nodes[0].user("alice", 2001, "exaadm");
+    let stranger = cluster.nodes[0].user("bob", 2002, "exausers");
+    let names_it = |story: Story| story.to_string().contains("Still running");
+    during_a_job(&mut cluster, (&login, 0), |cluster| {
+        for params in [json!({}), json!({"about": "n11"}), json!({"about": "alice"})] {
+            happened(cluster, params).mentions(&["Still running: command_run", "since", "alice"]);
+        }
+        assert!(!names_it(happened(cluster, json!({"about": "bob"}))));
+        let seen = cluster.nodes[0].exec_as(&stranger, "what_happened", json!({}));
+        assert!(!names_it(Story::of(&seen)));
+    });
+    assert!(!names_it(happened(&cluster, json!({}))));
+}
+
+#[test]
 fn a_user_loses_a_right_while_his_job_runs() {
     let (mut seed, mut cluster) = (Seed::new(3), TestCluster::start(1, &options()));
     let [who, ..] = seed.people();

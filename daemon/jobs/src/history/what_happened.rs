@@ -1,5 +1,6 @@
 //! `what_happened`: the answer first, and below it everything in the order in which it happened.
 
+use super::running;
 use crate::error::{invalid, within};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -73,6 +74,23 @@ enum About {
 }
 
 impl About {
+    /// Whether a running job belongs into the answer. In general a whole stands for its parts.
+    fn concerns(&self, job: &tiebeam_core::Job) -> bool {
+        let (record, aim) = (&job.record, job.aim());
+        match self {
+            About::Everything => record.part_of().is_none(),
+            About::User(user) => *record.user == **user && record.part_of().is_none(),
+            About::Device(device) => {
+                Seen::read(&canonical::of_sorted(record)).is_about_device(device)
+            }
+            About::Node(node) => {
+                aim.is_some_and(|aim| aim.member == Some(*node))
+                    || aim.is_none() && record.commands.iter().any(|one| one.node == *node)
+            }
+            About::Path(_) | About::Job(_) => false,
+        }
+    }
+
     fn read(run: &Run, names: &Names) -> Result<About, JobError> {
         let Some(text) = run.text("about") else { return Ok(About::Everything) };
         let state = run.state();
@@ -109,8 +127,8 @@ impl About {
                 Ok(About::Device(text.to_owned()))
             }
             (false, None, None) => Err(JobError::failed(format!(
-                "{text} is no path, node, user or job; of one that is gone write user:{text}, \
-                 node:{text} or path:{text}"
+                "{text} is no path, node, user or job. Give a path from its top, such as \
+                 app/web/port. For something deleted, write user:{text}, node:{text} or path:{text}"
             ))),
             _ => Err(JobError::failed(format!(
                 "{text} is several things: write user:{text}, node:{text} or path:{text}"
@@ -162,6 +180,9 @@ async fn what_happened(run: Run) -> Result<Value, JobError> {
     let from = since.unwrap_or(Time(to.0 - DEFAULT_US));
     let about = About::read(&run, &names)?;
     let is_partial = !state.sees_every_job(run.caller()) && !matches!(about, About::Job(_));
+    let running = running::answer(&run, until, |job| about.concerns(job));
+    // A device's last act that has ended says little while the next one runs.
+    let leads = matches!(about, About::Device(_));
     let (mut answers, mut rows, from) = match about {
         About::Everything => {
             let story = Story::read(&run, &names, from, until).await?;
@@ -193,6 +214,9 @@ async fn what_happened(run: Run) -> Result<Value, JobError> {
     if is_partial {
         // Any other answer would draw conclusions from what the caller does not see.
         answers = vec![format!("You see only your own jobs. {}", answers::counts(&rows))];
+    }
+    if let Some(running) = running {
+        answers.insert(if leads && !is_partial { 0 } else { answers.len() }, running);
     }
     let left_out = rows.len().saturating_sub(limit(&run));
     Ok(json!({
