@@ -92,7 +92,7 @@ fn the_session_goes_as_it_is_written() {
         assert_eq!(ended.code, 0, "{line}\n{}{}", ended.out, ended.err);
         seen.push_str(&ended.out);
     }
-    for expected in ["add users/alice", "the cluster was made", "- users/alice: {"] {
+    for expected in ["+ app/greeting: hello", "hello since ", "first try"] {
         assert!(seen.contains(expected), "{expected} is missing in:\n{seen}");
     }
 }

@@ -190,9 +190,13 @@ fn address_of(asked: &Dev, id: u32) -> Result<SocketAddr, DevError> {
 /// neither can use both.
 fn path_with_own_programs() -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let own = std::env::current_exe().ok().and_then(|program| Some(program.parent()?.to_owned()));
-    let folders = std::env::split_paths(&path).chain(own);
+    let folders = std::env::split_paths(&path).chain(own_folder());
     std::env::join_paths(folders).unwrap_or(path)
+}
+
+/// The folder of this program, and so of `tiebeam`.
+fn own_folder() -> Option<PathBuf> {
+    Some(std::env::current_exe().ok()?.parent()?.to_owned())
 }
 
 impl Cluster {
@@ -359,6 +363,7 @@ impl Cluster {
         }
         println!("console: {url}/console/   (the browser will not know the certificate)");
         println!("try:");
+        own_folder().iter().for_each(|own| println!("  export PATH=\"$PATH:{}\"", own.display()));
         print!("  export TIEBEAM_URL={url} TIEBEAM_MEMBERS={} TIEBEAM_CA={ca}", self.urls());
         print!(" TIEBEAM_USER=admin");
         println!(" TIEBEAM_PASSWORD_FILE={password}");
