@@ -148,6 +148,19 @@ def test_the_keyboard_alone_logs_in_finds_a_job_and_starts_it(profile, cluster, 
     assert cluster.client.config_get("app/keys") == 7
 
 
+def test_the_timeline_tells_what_still_runs_and_on_a_phone_who_did_what(page, day):
+    visit(page, "history")
+    expect(page.locator(".notice")).to_contain_text(f"running: firmware_update {day['update']}")
+    expect(row(page, "permit_issue")).to_contain_text("group:web")
+    page.set_viewport_size({"width": 390, "height": 720})
+    assert "alice" in row(page, "before the sale").inner_text()
+    page.set_viewport_size({"width": 1280, "height": 720})
+    visit(page, "history?device=web-01")
+    expect(page.locator(".notice p").first).to_contain_text("firmware_flash")
+    visit(page, "config/app/web")
+    expect(row(page, "before the sale")).to_contain_text("workers: 8 → 16")
+
+
 def test_problems_come_first_and_parts_stand_below_their_whole(page, cluster):
     visit(page, "")
     expect(page.locator("main h2").first).to_have_text("Problems")

@@ -136,7 +136,7 @@ def test_the_page_of_a_job_has_the_stages_and_the_evidence_of_its_record(page, c
         "request id": request["request_id"],
         "master": f"node {scheduling['master']}, term {scheduling['term']}",
         "locks": ", ".join(scheduling["locks"]),
-        "log entries": ", ".join(map(str, info["log"])),
+        "log indexes": ", ".join(map(str, info["log"])),
         "applied on": ", ".join(map(str, info["nodes"]["applied"])),
     }.items():
         expect(evidence.locator(f"dt:text-is('{name}') + dd")).to_have_text(text)

@@ -127,7 +127,8 @@ export function config({ rest: path, query }) {
       html`<h1>${crumbs}</h1>
         ${content}`,
     async load() {
-      const log = await readOrRefuse("config_log", { path: path || undefined, limit: 20 });
+      const asked = { path: path || undefined, limit: 20, values: true };
+      const log = await readOrRefuse("config_log", asked);
       if (log[0]?.revision === revision) return 20_000;
       const [value, blame, set, back] = await Promise.all([
         read("config_get", { path }).catch(absent),
@@ -143,6 +144,11 @@ export function config({ rest: path, query }) {
               : html`<small
                   >This section is changed by <a href=${address("start")}>its own jobs</a>.</small
                 >`
+          }
+          ${
+            path
+              ? null
+              : html`<small>Your own values go below <code>app</code>. Jobs keep the rest.</small>`
           }
           ${
             path.startsWith("app/") && value !== undefined

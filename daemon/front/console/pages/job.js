@@ -34,7 +34,7 @@ function evidence(info) {
         "request id": request.request_id,
         master: `node ${scheduling.master}, term ${scheduling.term}`,
         locks: scheduling.locks.join(", ") || null,
-        "log entries": info.log?.join(", "),
+        "log indexes": info.log?.join(", "),
         "applied on": info.nodes?.applied.join(", "),
         "pending on": info.nodes?.pending.join(", ") || null,
         "learned later": shown(info.addenda),

@@ -50,7 +50,7 @@ export function overview() {
         readIfAllowed("cluster_info"),
         readIfAllowed("node_list"),
         readIfAllowed("node_state"),
-        readIfAllowed("config_log", { limit: 8 }),
+        readIfAllowed("config_log", { limit: 8, values: true }),
         call("job_history", [{ kind: ["modify", "act"], limit: 1 }]),
       ]);
       const live = await withProgress(records.filter((/** @type {any} */ job) => !job.outcome));

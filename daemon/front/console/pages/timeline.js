@@ -20,7 +20,8 @@ const COLUMNS = [
   {
     head: "What",
     cell: (row) =>
-      html`<strong>${word(row.what)}</strong> <span class="told">${told(row.text ?? "")}</span>
+      html`<span class="narrow">${row.who}</span> <strong>${word(row.what)}</strong>
+        <span class="told">${told(row.text ?? "")}</span>
         <small>${visible(row.reason ?? "")}</small>`,
   },
   { head: "Job", cell: (row) => jobLink(row.job) },

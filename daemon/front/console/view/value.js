@@ -71,6 +71,9 @@ export const diff = (changes, before = "Before", after = "After") =>
     "Nothing changes.",
   );
 
+/** @type {Record<string, string>} */
+const TAKES_BACK = { config_undo: "An undo.", config_rollback: "A rollback." };
+
 /** The columns for `config_log`. @type {import("./widgets.js").Column[]} */
 export const LOG = [
   { head: "Revision", cell: (row) => row.revision, wide: true },
@@ -79,7 +82,7 @@ export const LOG = [
     head: "Change",
     cell: (row) =>
       html`<code>${visible(row.summary)}</code>
-        <div class="dim">${visible(row.reason ?? "")}</div>`,
+        <div class="dim">${TAKES_BACK[row.name]} ${visible(row.reason ?? "")}</div>`,
   },
   { head: "User", cell: (row) => row.user, wide: true },
   { head: zoned("Time"), cell: (row) => time(row.time), wide: true },

@@ -34,7 +34,7 @@ pub(crate) fn only_app(params: &Params) -> Result<(), RpcError> {
         "firmware" | "vcenters" => "the jobs of the group firmware",
         "remote_volumes" => "remote_volume_add",
         "feeds" => "feed_set",
-        _ => "a path below app",
+        _ => "a path below app, such as app/web/port",
     };
     Err(RpcError::new(ErrorCode::Forbidden, "only paths below `app` can be changed by this job")
         .field("path")

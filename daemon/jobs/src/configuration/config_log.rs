@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
 use tiebeam_core::{Path, State};
 use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
+use tiebeam_proto::timeline::rows;
 use tiebeam_proto::{RpcError, time::Time};
 
 /// Revisions that are looked through for one call: a page of history is cheap, all of it is not.
@@ -28,6 +29,7 @@ pub(crate) static JOB: Job = Job {
             Param::may("path", Type::Path, "only changes of this part: app/web"),
             Param::may("since", Type::IntOrLine, "the earliest revision or RFC 3339 time"),
             Param::may("limit", Type::Int, "lines at most, 1 to 1000; 50 if not given"),
+            Param::may("values", Type::Bool, "a summary has old and new values; false"),
         ],
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check,
@@ -79,7 +81,7 @@ async fn config_log(run: Run) -> Result<Value, JobError> {
                 return Ok(json!(lines));
             }
             if record.change.iter().any(|change| concerns(change, &path)) {
-                lines.push(line(revision, record));
+                lines.push(line(revision, record, run.flag("values", false)));
             }
             below = Some(revision);
         }
@@ -102,7 +104,7 @@ fn concerns(change: &Change, path: &Path) -> bool {
     changed.covers(path) || path.covers(&changed)
 }
 
-fn line(revision: u64, record: &JobRecord) -> Value {
+fn line(revision: u64, record: &JobRecord, has_values: bool) -> Value {
     json!({
         "revision": revision,
         "time": record.stages.finished,
@@ -110,7 +112,7 @@ fn line(revision: u64, record: &JobRecord) -> Value {
         "job": record.job,
         "name": record.name,
         "reason": record.reason,
-        "summary": summary(&record.change),
+        "summary": if has_values { rows::changes(&record.change) } else { summary(&record.change) },
     })
 }
 

@@ -19,7 +19,7 @@ pub(crate) static JOB: Job = Job {
                       config_get shows it, stays as it is. Returns the diff.",
         params: &[
             Param::must("path", Type::Path, "where, below `app`: app/web/port"),
-            Param::must("value", Type::Object, "what: any value"),
+            Param::must("value", Type::Object, "any value: 80, true, a text, a list or a map"),
             Param::may("expect_revision", Type::Int, "revision of the last change there; 0: none"),
         ],
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],

@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
         description: "A group of your own gives no rights by itself: jobs name the built-in groups \
                       (group_list shows them).",
         params: &[
-            Param::must("groupname", Type::Name, "name: ^[a-z_][a-z0-9_-]{0,31}$"),
+            Param::must("groupname", Type::Name, "small letters, digits, _ and -; 32 at most"),
             Param::must("groupid", Type::Int, "numeric id that no other group has"),
         ],
         examples: &[r#"{"groupname": "operators", "groupid": 2001}"#],

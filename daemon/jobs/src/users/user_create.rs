@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
                       which is replaced at the first login; one that begins with `!` is locked, as \
                       `*` is. What the user may do is decided by the groups.",
         params: &[
-            Param::must("username", Type::Name, "name: ^[a-z_][a-z0-9_-]{0,31}$"),
+            Param::must("username", Type::Name, "small letters, digits, _ and -; 32 at most"),
             Param::must("userid", Type::Int, "numeric id that no other user has: 1001"),
             Param::must("group", Type::IntOrLine, "first group, by name or id: exausers"),
             Param::may("password", Type::Line, "password, or a hash with encode_passwd: false")

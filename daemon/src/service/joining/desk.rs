@@ -186,7 +186,7 @@ async fn add(engine: &Arc<Engine>, call: JoinCall, asked: &Asked) -> Result<(), 
     if let Some(node) = request.node_id {
         params["nid"] = json!(node);
     }
-    let reason = format!("a node joins with the token {token_id}");
+    let reason = format!("a node joins with the token whose id is {token_id}");
     let kwargs = Kwargs::read(&json!({"params": params, "reason": reason}));
     let kwargs = kwargs.map_err(Refusal::Call)?;
     let call = Call {
