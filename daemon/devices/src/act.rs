@@ -4,11 +4,13 @@
 //! its default, or a job that an older version began would end in doubt.
 
 use crate::entry::Target;
+use crate::firmware::image::File;
 use crate::order::{Grant, Logins};
 use crate::pdu::Feed;
 use crate::program::Program;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 /// Exit status: certainly nothing was sent. After any other status a look decides.
 pub const NOT_SENT: u8 = 3;
@@ -67,16 +69,36 @@ pub enum Step {
 pub enum Update {
     /// Fetch `url` for the `item` at this path, and apply it `at_once` or at the next restart.
     Fetch { url: String, item: String, at_once: bool },
+    /// Take the file with the request.
+    Upload(Upload),
     /// The BMC restarts itself.
     RestartBmc,
     /// Delete the `task` at this path, if it still waits for a restart.
     Withdraw { task: String },
 }
 
+/// A file for a BMC that does not fetch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upload {
+    /// What is sent.
+    pub file: File,
+    /// The path of the item that the file is for.
+    pub item: String,
+    /// Whether the BMC is to apply the file at once, or at the next restart.
+    pub at_once: bool,
+    /// The acting member's whole copy; added on that member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<PathBuf>,
+}
+
 impl Update {
     /// Seconds for the answer. Some BMCs fetch the image before they answer.
     pub const fn answer_s(&self) -> u64 {
-        if matches!(self, Update::Fetch { .. }) { 120 } else { ANSWER_S }
+        match self {
+            Update::Fetch { .. } => 120,
+            Update::Upload(_) => 900,
+            Update::RestartBmc | Update::Withdraw { .. } => ANSWER_S,
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use super::waits::wait_for_key;
 use crate::cluster::ask;
 use crate::engine::{Engine, probe};
 use std::time::Duration;
-use tiebeam_devices::act::{Act, Step};
+use tiebeam_devices::act::{Act, Step, Update};
 use tiebeam_devices::cell::Fault;
 use tiebeam_devices::order::{Grant, Logins, Request, Survey, Surveyed};
 use tiebeam_devices::program::{Place, Program};
@@ -67,6 +67,11 @@ pub async fn as_command(engine: &Engine, mut act: Act, spec: &mut CommandSpec) {
     open(engine, &mut act.logins).await;
     if let Step::Program { program, .. } = &act.to {
         act.grant = Some(grant(engine, program));
+    }
+    if let Step::Update(Update::Upload(upload)) = &mut act.to {
+        let (depot, digest) = (engine.depot.clone(), upload.file.sha256.clone());
+        let checked = tokio::task::spawn_blocking(move || depot.whole_copy(&digest)).await;
+        upload.copy = checked.ok().flatten();
     }
     let program = engine.host.own_program().to_string_lossy();
     spec.argv = [&program, tiebeamd_probe::ARGUMENT, tiebeamd_probe::ACT].map(String::from).into();

@@ -106,6 +106,11 @@ impl Depot {
         is_whole
     }
 
+    /// Where the file is, if it is here and whole.
+    pub fn whole_copy(&self, digest: &str) -> Option<PathBuf> {
+        std::path::absolute(self.path(digest).ok()?).ok().filter(|_| self.has(digest))
+    }
+
     /// Up to `most` bytes of a file, from `at` on.
     pub fn piece(&self, digest: &str, at: u64, most: u64) -> io::Result<Vec<u8>> {
         let file = File::open(self.path(digest)?)?;

@@ -15,6 +15,7 @@ UPDATES = [
     ("Gigabyte", "BIOS", "BIOS", "bios", "UpdateComponent"),
     ("Gigabyte", "MB_CPLD1", "MB_CPLD1", "cpld", "UpdateComponent"),
     ("Intel", "HSBP1", "HSBP1", "backplane", "ImageURI"),
+    ("OpenBMC-stock", "5d0869c4", "BMC image", "bmc", "UpdateFile"),
 ]
 __test__ = bool(recorded_trees())
 
@@ -38,10 +39,7 @@ def test_a_recorded_bmc_takes_the_request_and_the_restart(site, tree, item, targ
     assert not any(neighbour.resets for neighbour in bmc.hosts[:-1])
 
 
-@pytest.mark.parametrize(
-    ("tree", "why"), [("OpenBMC-stock", "only uploads"), ("public-rackmount1", "offers no updates")]
-)
-def test_a_recorded_bmc_without_simple_update_is_declined(site, tree, why):
-    _, result = flash(site, tree, "5d0869c4", "Software Inventory", "bmc")
+def test_a_recorded_bmc_without_an_update_service_is_declined(site):
+    _, result = flash(site, "public-rackmount1", "BMC", "BMC", "bmc")
     assert result.code == ResultCode.DECLINED
-    assert why in result.description
+    assert "offers no updates" in result.description

@@ -81,8 +81,7 @@ impl Attempt {
     /// The URL for the BMC. A name that is too long keeps its end.
     pub fn url(self, Offer { address, code, file, .. }: &Offer) -> String {
         let start = format!("http://{address}/i/{}/{}/{code}/", self.job, self.nth);
-        let name =
-            file.name.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_");
+        let name = file.plain_name();
         let cut = (start.len() + name.len()).saturating_sub(URL_BYTES_MAX);
         start + name.get(cut..).unwrap_or_default()
     }

@@ -77,6 +77,13 @@ pub struct File {
     pub sha256: String,
 }
 
+impl File {
+    /// The name as it can stand in a URL or a header.
+    pub fn plain_name(&self) -> String {
+        self.name.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_")
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Fits {

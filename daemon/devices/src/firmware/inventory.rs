@@ -15,6 +15,9 @@ pub struct Inventory {
     pub tasks: Vec<Task>,
     /// Why the BMC takes no image from a member.
     pub obstacle: Option<String>,
+    /// Whether the BMC takes uploads, and does not fetch; only in a [`Depth::Full`] look.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_upload: bool,
     /// What is wrong with the hardware; only in a [`Depth::Full`] look.
     pub defect: Option<String>,
     /// By how many seconds the BMC's clock is ahead; only in a [`Depth::Full`] look.

@@ -53,6 +53,12 @@ impl Written {
     }
 }
 
+/// How much of an upload the BMC may have kept, by the status of its answer. An upload has no
+/// fence, so only a clear no counts. A 5xx may come from a proxy whose BMC has the file.
+pub fn uploaded(status: Option<u16>) -> Given {
+    if matches!(status, Some(300..500)) { Given::Nothing } else { Given::Whole }
+}
+
 /// What one look shows of the target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -4,8 +4,9 @@ use super::{Conversation, Purpose, tls};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE, HOST, LOCATION, WWW_AUTHENTICATE};
+use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION, WWW_AUTHENTICATE};
 use http::{Method, Request, Response, StatusCode, Uri};
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
@@ -26,13 +27,32 @@ const SESSIONS: &str = "/redfish/v1/SessionService/Sessions";
 /// The header with a session's token.
 const TOKEN: &str = "x-auth-token";
 
+type Body = UnsyncBoxBody<Bytes, std::io::Error>;
+
+/// What a request carries. The default is nothing.
+#[derive(Default)]
+pub struct Payload {
+    /// The media type and the length. BMCs take no chunked bodies.
+    pub about: Option<(String, u64)>,
+    /// The bytes.
+    pub body: Body,
+}
+
+impl From<&Value> for Payload {
+    fn from(value: &Value) -> Payload {
+        let text = Bytes::from(value.to_string());
+        let about = Some(("application/json".to_owned(), text.len() as u64));
+        Payload { about, body: Full::new(text).map_err(|never| match never {}).boxed_unsync() }
+    }
+}
+
 /// Connections to one key.
 struct Link {
     bmc: Bmc,
     address: SocketAddr,
     key: String,
     limit: Duration,
-    open: Option<SendRequest<Full<Bytes>>>,
+    open: Option<SendRequest<Body>>,
     /// The header that logs in.
     login: Option<(&'static str, String)>,
     /// Where the session is to be deleted.
@@ -82,7 +102,7 @@ impl Link {
         Ok(())
     }
 
-    async fn sender(&mut self) -> Result<SendRequest<Full<Bytes>>, Miss> {
+    async fn sender(&mut self) -> Result<SendRequest<Body>, Miss> {
         if let Some(mut sender) = self.open.take()
             && sender.ready().await.is_ok()
         {
@@ -98,7 +118,7 @@ impl Link {
         &mut self,
         method: Method,
         link: &str,
-        body: &Value,
+        Payload { about, body }: Payload,
     ) -> Result<Response<Value>, Miss> {
         let limit = if method == Method::POST { self.limit.max(ACTION) } else { self.limit };
         let path = path_of(link).ok_or_else(|| broken("a link is no path"))?;
@@ -109,11 +129,10 @@ impl Link {
         if let Some((name, value)) = &self.login {
             request = request.header(*name, value);
         }
-        let request = match body {
-            Value::Null => request.body(Full::default()),
-            _ => request.header(CONTENT_TYPE, "application/json").body(body.to_string().into()),
-        };
-        let (request, mut sender) = (request.map_err(broken)?, self.sender().await?);
+        if let Some((kind, bytes)) = about {
+            request = request.header(CONTENT_TYPE, kind).header(CONTENT_LENGTH, bytes);
+        }
+        let (request, mut sender) = (request.body(body).map_err(broken)?, self.sender().await?);
         let exchange = async {
             let (head, body) = sender.send_request(request).await.map_err(broken)?.into_parts();
             let bytes = match Limited::new(body, BODY_BYTES_MAX).collect().await {
@@ -135,7 +154,7 @@ impl Link {
     async fn follow(&mut self, path: &str) -> Result<Response<Value>, Miss> {
         let mut link = path.to_owned();
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.send(Method::GET, &link, &Value::Null).await?;
+            let answer = self.send(Method::GET, &link, Payload::default()).await?;
             match header(&answer, LOCATION.as_str()).filter(|_| answer.status().is_redirection()) {
                 Some(next) => link = next.to_owned(),
                 None => return Ok(answer),
@@ -147,7 +166,7 @@ impl Link {
     async fn log_out(&mut self) {
         if let Some(session) = self.session.take() {
             // The BMC ends the session by itself after a while.
-            let _ = self.send(Method::DELETE, &session, &Value::Null).await;
+            let _ = self.send(Method::DELETE, &session, Payload::default()).await;
         }
     }
 }
@@ -228,14 +247,14 @@ impl<'a> Client<'a> {
 
     /// Sends an action once, after a [`Client::get`] has logged in.
     pub async fn post(&mut self, path: &str, body: &Value) -> Result<Response<Value>, Miss> {
-        self.link.send(Method::POST, path, body).await
+        self.link.send(Method::POST, path, body.into()).await
     }
 
     /// The same with any method, and with more time.
     pub async fn act(
         &mut self,
         (method, path): (Method, &str),
-        body: &Value,
+        body: Payload,
         limit: Duration,
     ) -> Result<Response<Value>, Miss> {
         self.link.limit = self.link.limit.max(limit);

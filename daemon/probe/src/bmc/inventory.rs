@@ -2,10 +2,11 @@
 
 use super::https::Client;
 use super::redfish::{ROOT, allowed, linked, members};
+use super::upload;
 use serde_json::Value;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tiebeam_devices::cell::{Miss, text};
-use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item, Phase, Task};
+use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item, Phase, Task, id_of};
 use tiebeam_proto::time::Time;
 
 /// Tasks that are looked at, the newest: each costs a request.
@@ -33,9 +34,14 @@ pub async fn read(
         found.tasks.extend(listed.iter().filter_map(|(path, task)| Task::of(path, task)));
         found.tasks.extend(makers_task(&service));
         let systems = members(client, &root["Systems"]).await?;
-        found.items = Item::all(&installed(client, &service).await?, path, &systems);
+        let mut resources = installed(client, &service).await?;
+        drop_spare_images(client, system, &mut resources).await?;
+        found.items = Item::all(&resources, path, &systems);
         if *depth == Depth::Full {
             found.obstacle = obstacle(client, &service).await?;
+            if service["ServiceEnabled"] != false && upload::is_offered(&service) {
+                found.needs_upload = found.obstacle.take().is_some();
+            }
             found.defect = defect(client, &root, system).await?;
             found.clock_ahead_s = clock_ahead_s(&manager(client, system).await?).unwrap_or(0);
         }
@@ -52,6 +58,22 @@ async fn installed(client: &mut Client<'_>, service: &Value) -> Result<Vec<(Stri
         resources.extend(resource.is_object().then_some((path, resource)));
     }
     Ok(resources)
+}
+
+/// OpenBMC lists an uploaded or a former image beside the one that runs, under the same words.
+async fn drop_spare_images(
+    client: &mut Client<'_>,
+    system: &Value,
+    resources: &mut Vec<(String, Value)>,
+) -> Result<(), Miss> {
+    let is_bmcs = |resource: &Value| resource["Description"] == "BMC image";
+    if resources.iter().filter(|(_, resource)| is_bmcs(resource)).count() > 1 {
+        let links = &manager(client, system).await?["Links"];
+        if let Some(active) = links["ActiveSoftwareImage"]["@odata.id"].as_str() {
+            resources.retain(|(path, resource)| !is_bmcs(resource) || id_of(path) == id_of(active));
+        }
+    }
+    Ok(())
 }
 
 /// The newest tasks that write firmware, the newest first.
@@ -86,14 +108,12 @@ fn makers_task(service: &Value) -> Option<Task> {
     said.contains("ing").then_some(Task { path, phase: Phase::Running, said, percent: None })
 }
 
+/// Why the BMC does not fetch from a member.
 async fn obstacle(client: &mut Client<'_>, service: &Value) -> Result<Option<String>, Miss> {
     let action = update_action(service);
     let protocols = allowed(client, action, "TransferProtocol").await?;
-    let takes_uploads =
-        ["HttpPushUri", "MultipartHttpPushUri"].iter().any(|key| service[key].is_string());
     let why = match action["target"].as_str() {
         _ if service["ServiceEnabled"] == false => "its update service is switched off",
-        None if takes_uploads => "its BMC takes only uploads, which this version does not send",
         None => "it offers no updates",
         Some(_) if protocols.is_empty() || protocols.iter().any(|one| one == "HTTP") => {
             return Ok(None);

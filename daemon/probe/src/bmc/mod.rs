@@ -6,6 +6,7 @@ mod ipmi;
 mod redfish;
 pub mod tls;
 mod update;
+mod upload;
 
 use crate::limits::with_socket;
 use crate::memo::lock;

@@ -1,8 +1,9 @@
-//! The requests of a firmware update: the image's address, the BMC's restart, a task's deletion.
+//! The requests of an update: the image or its address, the BMC's restart, a task's deletion.
 
-use super::https::{Client, location};
+use super::https::{Client, Payload, location};
 use super::inventory::{manager, update_action};
 use super::redfish::{ROOT, allowed, linked, said};
+use super::upload;
 use crate::expiry;
 use http::{Method, Response};
 use serde_json::{Value, json};
@@ -22,19 +23,20 @@ pub async fn send(
         Update::Fetch { url, item, at_once } => {
             (Method::POST, fetch(client, url, item, *at_once).await?)
         }
+        Update::Upload(upload) => (Method::POST, upload::prepare(client, upload).await?),
         Update::RestartBmc => (Method::POST, restart(client, system).await?),
         Update::Withdraw { task } => {
             let phase = Task::of(task, &client.get_task(task).await?).map(|task| task.phase);
             if phase != Some(Phase::Staged) {
                 return Err(Fault::Refused.because("the task does not wait for a restart any more"));
             }
-            (Method::DELETE, (Some(task.clone()), Value::Null))
+            (Method::DELETE, (Some(task.clone()), Payload::default()))
         }
     };
     let place = place.ok_or_else(|| Fault::Refused.because("the BMC offers no such action"))?;
     expiry::check(update.answer_s())?;
     let limit = Duration::from_secs(update.answer_s());
-    Ok(match client.act((method, &place), &body, limit).await {
+    Ok(match client.act((method, &place), body, limit).await {
         Ok(answer) => {
             let status = Some(answer.status().as_u16());
             Receipt { status, said: said(client, &answer), task: task_of(&answer) }
@@ -61,7 +63,7 @@ async fn fetch(
     url: &str,
     item: &str,
     at_once: bool,
-) -> Result<(Option<String>, Value), Miss> {
+) -> Result<(Option<String>, Payload), Miss> {
     let root = client.get(ROOT).await?;
     let service = linked(client, &root["UpdateService"]).await?;
     let (action, mut body) = (update_action(&service), json!({"ImageURI": url}));
@@ -85,14 +87,17 @@ async fn fetch(
     {
         body["@Redfish.OperationApplyTime"] = json!(time);
     }
-    Ok((text(&action["target"]), body))
+    Ok((text(&action["target"]), Payload::from(&body)))
 }
 
-async fn restart(client: &mut Client<'_>, system: &Value) -> Result<(Option<String>, Value), Miss> {
+async fn restart(
+    client: &mut Client<'_>,
+    system: &Value,
+) -> Result<(Option<String>, Payload), Miss> {
     let manager = manager(client, system).await?;
     let action = &manager["Actions"]["#Manager.Reset"];
     let listed = allowed(client, action, "ResetType").await?;
     let is_gentle = listed.is_empty() || listed.iter().any(|kind| kind == "GracefulRestart");
     let kind = if is_gentle { "GracefulRestart" } else { "ForceRestart" };
-    Ok((text(&action["target"]), json!({"ResetType": kind})))
+    Ok((text(&action["target"]), Payload::from(&json!({"ResetType": kind}))))
 }

@@ -19,6 +19,7 @@ from .wire import Answer, refusal
 
 USER = "ops"
 PASSWORD = "a-secret-of-the-bmcs"
+PUSH_KEYS = ("MultipartHttpPushUri", "HttpPushUri")
 BUSY = "Another update is in progress."
 
 
@@ -99,6 +100,11 @@ class Bmc:
         """Waits until the BMC was looked at so many more times."""
         goal = self.count["looks"] + looks
         wait_for(f"{looks} looks at {self.name}", lambda: self.count["looks"] >= goal)
+
+    def take_only_uploads(self, key=PUSH_KEYS[0]):
+        del self.tree[UPDATES]["Actions"]
+        self.tree[UPDATES][key] = f"{UPDATES}/upload"
+        self._actions = self._find_actions()
 
     def fail_power_supply(self):
         self.tree[POWER]["PowerSupplies"][1]["Status"]["Health"] = "Critical"
@@ -198,6 +204,9 @@ class Bmc:
             return await self._get(request.path)
         if request.method == "DELETE":
             return self._delete(request.path)
+        ways = (self.tree.get(UPDATES, {}).get(key) for key in PUSH_KEYS)
+        if request.method == "POST" and "UpdateFile" in request.body and request.path in ways:
+            return await self._update(request.body)
         if request.method != "POST" or request.path not in self._actions:
             return refusal(405, "There is no such action.")
         action, do = self._actions[request.path]

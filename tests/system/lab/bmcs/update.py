@@ -1,6 +1,7 @@
 """What a BMC does with one update request, from the fetch until the version runs."""
 
 import asyncio
+import functools
 import hashlib
 import json
 import uuid
@@ -80,12 +81,14 @@ class Update:
 
     async def _fetch(self):
         await self.bmc.passes("fetch")
-        url, only_first = self.request["ImageURI"], self.script.only_first
-        try:
-            status, body = await wire.fetch(url, lambda: self.bmc.passes("transfer"), only_first)
-        except wire.BROKEN:
-            status, body = "broken", b""
-        self.bmc.fetches.append(status)
+        status, body, only_first = 200, self.request.get("UpdateFile"), self.script.only_first
+        if url := self.request.get("ImageURI"):
+            stand_still = functools.partial(self.bmc.passes, "transfer")
+            try:
+                status, body = await wire.fetch(url, stand_still, only_first)
+            except wire.BROKEN:
+                status, body = "broken", b""
+            self.bmc.fetches.append(status)
         is_whole = status == 200 and hashlib.sha256(body[:-32]).digest() == body[-32:]
         if not (status == 206 if only_first else is_whole):
             return None
@@ -95,7 +98,8 @@ class Update:
         if not (image := await self._fetch()):
             self.fail("Unable to transfer the image.")
             return
-        named = [path.rpartition("/")[2] for path in self.request.get("Targets", [])]
+        items = (path for path in self.request.get("Targets", []) if "/Managers/" not in path)
+        named = [path.rpartition("/")[2] for path in items]
         target = named[0] if named else image["target"]
         self.script = script = self.bmc.scripts.get(target, self.script)
         self.target = script.target or target

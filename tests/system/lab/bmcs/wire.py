@@ -6,6 +6,7 @@ import json
 import socket
 import ssl
 from dataclasses import dataclass, field
+from email.parser import BytesParser
 from urllib.parse import urlsplit
 
 from cryptography import x509
@@ -50,7 +51,22 @@ async def _head(reader):
 async def read_request(reader):
     (method, path, _), headers = await _head(reader)
     body = await reader.readexactly(int(headers.get("content-length", 0)))
-    return Request(method, urlsplit(path).path.rstrip("/"), headers, json.loads(body or "{}"))
+    fields = _fields(headers.get("content-type", "application/json"), body)
+    return Request(method, urlsplit(path).path.rstrip("/"), headers, fields)
+
+
+def _fields(kind, body):
+    """The JSON of a request. An upload has its bytes as `UpdateFile` beside the parameters."""
+    if kind == "application/json":
+        return json.loads(body or "{}")
+    if kind == "application/octet-stream":
+        return {"UpdateFile": body}
+    form = BytesParser().parsebytes(f"Content-Type: {kind}\r\n\r\n".encode() + body)
+    assert form.is_multipart() and not form.defects, form.defects
+    parts = {one.get_param("name", header="content-disposition"): one for one in form.get_payload()}
+    file = parts["UpdateFile"]
+    named = {"UpdateFile": file.get_payload(decode=True), "filename": file.get_filename()}
+    return json.loads(parts["UpdateParameters"].get_payload()) | named
 
 
 async def fetch(url, after_head, only_first=None):

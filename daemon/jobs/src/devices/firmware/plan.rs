@@ -91,6 +91,7 @@ fn of_device(
             target: item.target.clone(),
             from: Some(item.version.clone()),
             shared: item.is_shared,
+            upload: seen.firmware.needs_upload,
             ..Row::default()
         };
         match known.map(|known| known.get(&item.target).and_then(Value::as_str)) {
@@ -133,7 +134,7 @@ fn choose(row: &mut Row, choice: Choice<'_>, wish: &Wish) {
     }
 }
 
-/// Declines the rows whose file is gone, and the whole job if nobody serves files.
+/// Declines the rows whose file is gone, and the whole job if a BMC has nobody to fetch from.
 pub async fn check_files(run: &Run, images: &Images, all: &mut Rows) -> Result<(), JobError> {
     for (name, image) in images {
         let rows = all
@@ -145,7 +146,7 @@ pub async fn check_files(run: &Run, images: &Images, all: &mut Rows) -> Result<(
             continue;
         }
         match files::servers(run, &image.file).await? {
-            Ok(servers) if servers.is_empty() => {
+            Ok(servers) if servers.is_empty() && rows.iter().any(|row| !row.upload) => {
                 return Err(JobError::Declined(files::NO_LISTENER.to_owned()));
             }
             Ok(_) => {}

@@ -35,6 +35,9 @@ pub struct Row {
     /// Whether the target also belongs to the other devices behind the BMC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
+    /// Whether a member uploads the file, because the BMC does not fetch.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub upload: bool,
 }
 
 /// The rows of each device.

@@ -1,5 +1,6 @@
 //! Attempts to have the BMC fetch and write the image. The image's address is the fence: once an
-//! attempt is closed, a request that still arrives makes the BMC fetch nothing.
+//! attempt is closed, a request that still arrives makes the BMC fetch nothing. An upload has no
+//! fence, and is repeated only if it certainly was not taken.
 
 use super::super::files;
 use super::operation::{Operation, receipt};
@@ -8,11 +9,11 @@ use crate::devices::act::machine::{REQUEST, Sent};
 use crate::devices::survey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tiebeam_devices::act::{Receipt, Step, Update};
+use tiebeam_devices::act::{Receipt, Step, Update, Upload};
 use tiebeam_devices::firmware::depot::{Attempt, Errand, Given, Offer};
 use tiebeam_devices::firmware::inventory::{Phase, Task};
 use tiebeam_devices::firmware::verdict::{
-    AGREEING_LOOKS, DARK_LOOKS, FETCH_LOOKS, Next, Runs, Written,
+    AGREEING_LOOKS, DARK_LOOKS, FETCH_LOOKS, Next, Runs, Written, uploaded,
 };
 
 const ATTEMPTS_MAX: u32 = 3;
@@ -26,7 +27,8 @@ struct Watched(Written, Vec<Task>);
 /// One attempt whose request is out.
 struct Sending {
     attempt: Attempt,
-    offer: Offer,
+    /// `None` for an upload.
+    offer: Option<Offer>,
     receipt: Receipt,
     /// The tasks from before the request.
     known: Vec<Task>,
@@ -37,17 +39,12 @@ pub async fn write(operation: &mut Operation<'_>) -> Result<(), JobError> {
     let (machine, mut known) = (operation.machine, operation.before.seen.firmware.tasks.clone());
     for nth in 1..=ATTEMPTS_MAX {
         let attempt = Attempt { job: machine.job()?.sequence, nth };
-        let offer = machine.decided(&attempt.offer_key(), offer(operation, attempt)).await?;
         let at_once = machine.run.text("when") == Some("now");
-        let fetch = Update::Fetch {
-            url: attempt.url(&offer),
-            item: operation.before.item.path.clone(),
-            at_once,
-        };
+        let (update, offer) = request(operation, attempt, at_once).await?;
         // A BMC that applies an image at once restarts the machine by itself.
         let actor = operation.actor(at_once && operation.image.restarts_host());
         let answer =
-            machine.send(&format!("send-{nth}"), (Step::Update(fetch), REQUEST), actor).await?;
+            machine.send(&format!("send-{nth}"), (Step::Update(update), REQUEST), actor).await?;
         if answer.sent == Sent::Nothing {
             operation.attempts.push(answer.said);
             continue;
@@ -70,17 +67,41 @@ pub async fn write(operation: &mut Operation<'_>) -> Result<(), JobError> {
     Err(JobError::Failed(operation.attempts.last().cloned().unwrap_or_default()))
 }
 
-/// Chooses the member that serves an attempt. Members share the devices, and take turns for one.
-async fn offer(operation: &Operation<'_>, attempt: Attempt) -> Result<Offer, JobError> {
-    let (run, device, file) =
-        (operation.machine.run, operation.machine.device, &operation.image.file);
+/// The request of an attempt, and the offer that a fetch needs.
+async fn request(
+    operation: &Operation<'_>,
+    attempt: Attempt,
+    at_once: bool,
+) -> Result<(Update, Option<Offer>), JobError> {
+    let (machine, item) = (operation.machine, operation.before.item.path.clone());
+    if operation.before.seen.firmware.needs_upload {
+        machine.decided(&format!("ready-{}", attempt.nth), get_ready(operation, attempt)).await?;
+        let (name, target) = (machine.name(), &operation.before.item.target);
+        machine.run.world().progress(5, &format!("{name} {target}: a member uploads the image"));
+        let upload = Upload { file: operation.image.file.clone(), item, at_once, copy: None };
+        return Ok((Update::Upload(upload), None));
+    }
+    let offer = machine.decided(&attempt.offer_key(), offer(operation, attempt)).await?;
+    Ok((Update::Fetch { url: attempt.url(&offer), item, at_once }, Some(offer)))
+}
+
+/// Waits until the BMC is ready for a further attempt, and until the members have the file.
+/// Returns those that serve BMCs.
+async fn get_ready(operation: &Operation<'_>, attempt: Attempt) -> Result<Vec<u32>, JobError> {
     let wait = operation.wait();
     while attempt.nth > 1
         && (!wait.has_lasted(AGREEING_LOOKS) || operation.see().await?.firmware.unrest().is_some())
     {
         operation.pause(wait, 5, "waits for another attempt").await?;
     }
-    let mut servers = files::servers(run, file).await?.map_err(JobError::Declined)?;
+    files::servers(operation.machine.run, &operation.image.file).await?.map_err(JobError::Declined)
+}
+
+/// Chooses the member that serves an attempt. Members share the devices, and take turns for one.
+async fn offer(operation: &Operation<'_>, attempt: Attempt) -> Result<Offer, JobError> {
+    let (run, device, file) =
+        (operation.machine.run, operation.machine.device, &operation.image.file);
+    let mut servers = get_ready(operation, attempt).await?;
     servers.retain(|node| Some(*node) != device.entry.node);
     let turn = (attempt.job + u64::from(attempt.nth)) as usize % servers.len().max(1);
     servers.rotate_left(turn);
@@ -132,7 +153,10 @@ impl Sending {
 
     /// What the serving member gave out for good; `None` if that member gives no word.
     async fn close(&self, operation: &Operation<'_>) -> Result<Option<Given>, JobError> {
-        let (run, node, wait) = (operation.machine.run, self.offer.node, operation.wait());
+        let Some(Offer { node, .. }) = self.offer else {
+            return Ok(Some(uploaded(self.receipt.status)));
+        };
+        let (run, wait) = (operation.machine.run, operation.wait());
         run.world().record(&self.attempt.closed_key(), Value::Null).await?;
         loop {
             match files::ask(run, node, Errand::Close(self.attempt)).await {
@@ -175,9 +199,12 @@ impl Sending {
             }
             let unchanged = [Runs::Old, Runs::New(operation.before.item.version.clone())];
             let has_changed = operation.runs(&seen).is_some_and(|runs| !unchanged.contains(&runs));
-            let count =
-                files::ask(operation.machine.run, self.offer.node, Errand::Count(self.attempt));
-            let given = if is_open && !has_changed { count.await.ok() } else { None };
+            let given = match self.offer.as_ref().filter(|_| is_open && !has_changed) {
+                Some(Offer { node, .. }) => {
+                    files::ask(operation.machine.run, *node, Errand::Count(self.attempt)).await.ok()
+                }
+                None => None,
+            };
             let written = match (self.own(tasks), given) {
                 _ if has_changed => Written::Yes,
                 (Some(task), _) if task.phase == Phase::Failed => {
@@ -214,11 +241,11 @@ impl Sending {
     }
 
     fn evidence(&self, given: Option<Given>) -> String {
-        match given {
-            Some(Given::Nothing) => {
-                format!("; nothing was ever asked for at {}", self.offer.address)
+        match (given, &self.offer) {
+            (Some(Given::Nothing), Some(Offer { address, .. })) => {
+                format!("; nothing was ever asked for at {address}")
             }
-            Some(Given::Part) => "; the fetch broke off".to_owned(),
+            (Some(Given::Part), _) => "; the fetch broke off".to_owned(),
             _ => String::new(),
         }
     }

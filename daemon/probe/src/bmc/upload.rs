@@ -1,0 +1,88 @@
+//! An image as the body of a request, for BMCs that do not fetch. The file is never in memory.
+
+use super::https::{Client, Payload};
+use super::redfish::{ROOT, linked};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use serde_json::{Value, json};
+use tiebeam_devices::act::Upload;
+use tiebeam_devices::cell::{Fault, Miss, text};
+use tiebeam_devices::select::texts;
+use tokio::io::AsyncReadExt;
+
+const MULTIPART: &str = "MultipartHttpPushUri";
+/// The older way: the file alone, and the BMC finds the target in it.
+const PLAIN: &str = "HttpPushUri";
+const PIECE_BYTES: usize = 1 << 16;
+
+/// Whether an update service takes uploads.
+pub fn is_offered(service: &Value) -> bool {
+    service[MULTIPART].is_string() || service[PLAIN].is_string()
+}
+
+/// The address and the body of an upload.
+pub async fn prepare(
+    client: &mut Client<'_>,
+    upload: &Upload,
+) -> Result<(Option<String>, Payload), Miss> {
+    let root = client.get(ROOT).await?;
+    let service = linked(client, &root["UpdateService"]).await?;
+    let most = service["MaxImageSizeBytes"].as_u64();
+    if let Some(most) = most.filter(|most| upload.file.bytes > *most) {
+        return Err(Fault::Refused.because(format!("the BMC takes {most} bytes at most")));
+    }
+    if !service[MULTIPART].is_string() {
+        let kind = "application/octet-stream".to_owned();
+        return Ok((text(&service[PLAIN]), payload(upload, kind, Default::default()).await?));
+    }
+    let parameters = parameters(&service, &client.get(&upload.item).await?, upload);
+    // The file cannot hold a boundary that is made of the file's own hash.
+    let boundary = format!("tiebeam-{:.40}", upload.file.sha256);
+    let start = |name: &str, kind: &str| {
+        format!(
+            "--{boundary}\r\nContent-Disposition: form-data; name={name}\r\n\
+             Content-Type: {kind}\r\n\r\n"
+        )
+    };
+    let file = format!("\"UpdateFile\"; filename=\"{}\"", upload.file.plain_name());
+    let before = start("\"UpdateParameters\"", "application/json")
+        + &format!("{parameters}\r\n")
+        + &start(&file, "application/octet-stream");
+    let around = (before, format!("\r\n--{boundary}--\r\n"));
+    let kind = format!("multipart/form-data; boundary={boundary}");
+    Ok((text(&service[MULTIPART]), payload(upload, kind, around).await?))
+}
+
+fn parameters(service: &Value, item: &Value, upload: &Upload) -> Value {
+    // OpenBMC takes only the manager as the target of its own image.
+    let related = text(&item["RelatedItem"][0]["@odata.id"]);
+    let related = related.filter(|path| path.contains("/Managers/") || path.ends_with("/Bios"));
+    let mut parameters = json!({"Targets": [related.unwrap_or(upload.item.clone())]});
+    let offered = &service[format!("{MULTIPART}@Redfish.OperationApplyTimeSupport")];
+    let time = if upload.at_once { "Immediate" } else { "OnReset" };
+    if upload.at_once || texts(&offered["SupportedValues"]).any(|one| one == time) {
+        parameters["@Redfish.OperationApplyTime"] = json!(time);
+    }
+    parameters
+}
+
+/// The member's copy of the file between two texts.
+async fn payload(
+    upload: &Upload,
+    kind: String,
+    (before, after): (String, String),
+) -> Result<Payload, Miss> {
+    let lacking = || Fault::Failed.because("the member has no whole copy of the file");
+    let file = tokio::fs::File::open(upload.copy.as_ref().ok_or_else(lacking)?).await;
+    let pieces = stream::try_unfold(file.map_err(|_| lacking())?, |mut file| async {
+        let mut piece = Vec::with_capacity(PIECE_BYTES);
+        let is_more = file.read_buf(&mut piece).await? > 0;
+        Ok(is_more.then(|| (Bytes::from(piece), file)))
+    });
+    let bytes = upload.file.bytes + (before.len() + after.len()) as u64;
+    let whole = |text: String| stream::iter((!text.is_empty()).then(|| Ok(Bytes::from(text))));
+    let frames = whole(before).chain(pieces).chain(whole(after)).map_ok(Frame::data);
+    Ok(Payload { about: Some((kind, bytes)), body: StreamBody::new(frames).boxed_unsync() })
+}
