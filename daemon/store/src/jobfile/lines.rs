@@ -29,7 +29,7 @@ pub(super) struct Lines {
     /// When the record ended whose line was appended last; a pruned one has no time of its own.
     ended: i64,
     /// The lines of the second chain, beside them.
-    proofs: Proofs,
+    pub(super) proofs: Proofs,
 }
 
 impl Lines {

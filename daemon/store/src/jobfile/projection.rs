@@ -303,6 +303,9 @@ impl<'a> Worker<'a> {
             return self.failed(&error);
         }
         let newest = self.start.history.whole_to(self.lines.upto);
+        if self.awaits_proof(newest) {
+            return LOOK_EVERY;
+        }
         if newest > self.known {
             let dropped = self.due.add(self.known + 1, newest, self.start.limits.files as u64);
             self.metrics.skipped.fetch_add(dropped, Relaxed);
@@ -330,6 +333,20 @@ impl<'a> Worker<'a> {
             (false, 0) => Duration::ZERO,
             (false, _) => begun.elapsed() * REST,
         }
+    }
+
+    /// Whether the second chain has begun, and State has not told yet where: the log is still being
+    /// replayed. Lines of the first chain alone would look like tampering if the node stopped now.
+    fn awaits_proof(&self, newest: u64) -> bool {
+        let has_log = |linked: Linked| {
+            let record = serde_json::from_slice::<Value>(&linked.canonical.unwrap_or_default());
+            record.is_ok_and(|record| !record["log"].is_null())
+        };
+        let history = &self.start.history;
+        history.proof().0 == 0
+            && newest > self.lines.upto
+            && (self.lines.proofs.has_begun()
+                || history.links(newest, newest).is_ok_and(|all| all.into_iter().any(has_log)))
     }
 
     fn failed(&self, error: &io::Error) -> Duration {
@@ -708,6 +725,32 @@ mod tests {
         assert!(verify_folder(&projection_folder(&thread)).unwrap().problem_count > 0);
         assert_eq!(run(), whole);
         assert_eq!(std::fs::read_to_string(&lines).unwrap(), text);
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn no_line_is_written_after_a_start_before_the_second_chain_is_known() {
+        let scratch = Scratch::new();
+        let (mut maker, thread) = (Maker::new(), open(&scratch));
+        thread.handle.set_proof(1, chain::GENESIS);
+        maker.jobs(10).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        let projection = spawn(&scratch, &thread, limits(1000));
+        settle(&projection, &thread);
+        projection.stop();
+        maker.jobs(2).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        thread.stop().unwrap();
+
+        let thread = open(&scratch);
+        // A projection makes one round before it looks whether it is to stop.
+        spawn(&scratch, &thread, limits(1000)).stop();
+        let report = verify_folder(&projection_folder(&thread)).unwrap();
+        assert_eq!((report.lines, report.problem_count), (10, 0), "{report:?}");
+        thread.handle.set_proof(1, chain::GENESIS);
+        let projection = spawn(&scratch, &thread, limits(1000));
+        settle(&projection, &thread);
+        projection.stop();
+        let report = verify_folder(&projection_folder(&thread)).unwrap();
+        assert_eq!((report.lines, report.problem_count), (12, 0), "{report:?}");
         thread.stop().unwrap();
     }
 

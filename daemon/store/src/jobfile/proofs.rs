@@ -34,6 +34,11 @@ impl Proofs {
         Ok(Proofs { last })
     }
 
+    /// Whether any record has its line.
+    pub(super) fn has_begun(&self) -> bool {
+        self.last.is_some()
+    }
+
     /// The record behind which lines are missing although `upto` records have theirs in
     /// `chain.jsonl`; the second chain begins with the record `first`.
     pub(super) fn lacks(&self, upto: u64, first: u64) -> Option<u64> {
