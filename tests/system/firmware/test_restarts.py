@@ -87,6 +87,12 @@ def test_a_machine_that_does_not_go_down_is_not_forced_and_ends_unknown(site, ki
     assert flash.host.resets == [kind]
 
 
+def test_a_withdrawn_image_does_not_make_a_late_reboot_definite(site):
+    flash = Flash(site, "BIOS", machine=LOGIN, device={"down_s": 2}, pending=True)
+    flash.host.ignores = {"ssh"}
+    flash.start().ends("unknown", writes=0, saying="deleted")
+
+
 def test_a_power_supply_that_fails_during_the_write_stops_the_restart(site):
     flash = Flash(site, "BIOS")
     write = flash.start_until("write")

@@ -45,6 +45,7 @@ def test_only_a_clear_not_now_gets_a_second_upload(site, refusal, word, posts):
     flash.bmc.refusals = [refusal]
     flash.start().ends(word, writes=posts - 1)
     assert len(flash.bmc.posts) == posts
+    assert ("503" in str(site.cluster.result(flash.job).warnings)) == (refusal == 503)
 
 
 def test_a_failed_task_gets_no_second_upload(site):

@@ -52,13 +52,15 @@ def test_one_failed_machine_stops_the_update(fleet):
     assert counts(fleet.update().output) == {"failed": 1, "not_run": 1}
 
 
-def test_an_update_with_nothing_to_do_is_declined_only_if_all_its_rows_are(fleet):
+def test_an_update_with_nothing_to_do_is_declined_unless_the_fleet_is_up_to_date(fleet):
     current, silent = fleet.machines(2)
     current.items["PSU"]["Version"] = "2.0"
     silent.unplug()
     result = fleet.update()
     assert (result.name, counts(result.output)) == ("OK", {"already": 1, "declined": 1})
     assert fleet.update(devices=silent.name).name == "DECLINED"
+    fleet.machine()
+    assert fleet.update(no_way_back=False).name == "DECLINED", "an old machine got no image"
 
 
 def test_a_batch_is_a_window_that_moves_when_a_machine_is_back(fleet):

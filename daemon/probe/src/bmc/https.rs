@@ -250,7 +250,13 @@ impl<'a> Client<'a> {
         self.link.send(Method::POST, path, body.into()).await
     }
 
-    /// The same with any method, and with more time.
+    /// Connects again if the BMC has hung up, so that this failure is known to have sent nothing.
+    pub async fn reconnect(&mut self) -> Result<(), Miss> {
+        self.link.open = Some(self.link.sender().await?);
+        Ok(())
+    }
+
+    /// As [`Client::post`], with any method, and with more time.
     pub async fn act(
         &mut self,
         (method, path): (Method, &str),

@@ -34,6 +34,7 @@ pub async fn send(
         }
     };
     let place = place.ok_or_else(|| Fault::Refused.because("the BMC offers no such action"))?;
+    client.reconnect().await?;
     expiry::check(update.answer_s())?;
     let limit = Duration::from_secs(update.answer_s());
     Ok(match client.act((method, &place), body, limit).await {

@@ -36,7 +36,10 @@ pub async fn make(run: &Run) -> Result<Value, JobError> {
     let seen = look::all(run, &registry, &devices).await?;
     let unmet = rules::unmet(run, &registry, &devices).await?;
     let (mut all, mut shared) = (Rows::new(), BTreeSet::new());
-    for (Device { target, .. }, seen) in devices.iter().zip(&seen) {
+    // The first blade gets the rows that blades share. A member would come last with them.
+    let mut in_turn = Vec::from_iter(devices.iter().zip(&seen));
+    in_turn.sort_by_key(|(device, _)| device.entry.node.is_some());
+    for (Device { target, .. }, seen) in in_turn {
         let name = &target.name;
         let known = remembered.as_ref().map(|all| all.get(name).ok_or("the snapshot lacks it"));
         let planned = || of_device(run, &images, seen.as_ref()?, known.transpose()?);

@@ -247,19 +247,24 @@ impl Rollout<'_> {
         Ok((name.clone(), self.run.decided(&format!("end {name}"), end).await?))
     }
 
-    /// Why Slurm gives a machine no jobs, unless a job of this cluster is the reason.
-    async fn foreign_drain(&self, name: &str) -> Option<String> {
+    /// What Slurm says of a machine, if anything.
+    async fn seat(&self, name: &str) -> Option<drain::Seat> {
         let machine = Machine::new(self.run, self.registry, &CALL, self.devices.get(name)?);
-        let reason = drain::ask(&machine, 0).await.ok()?.foreign_reason?;
-        Some(format!("Slurm keeps it drained: {reason}"))
+        drain::ask(&machine, 0).await.ok()
     }
 
-    /// Whether somebody else had drained the machine before its update began.
+    /// Why Slurm gives a machine no jobs, unless a job of this cluster is the reason.
+    async fn foreign_drain(&self, name: &str) -> Option<String> {
+        Some(format!("Slurm keeps it drained: {}", self.seat(name).await?.foreign_reason?))
+    }
+
+    /// Whether somebody else may have drained the machine before its update began.
     async fn was_drained(&self, name: &str) -> Result<bool, JobError> {
         if self.devices.get(name).is_none_or(|device| device.entry.scheduler.is_none()) {
             return Ok(false);
         }
-        let look = async { Ok(self.foreign_drain(name).await.is_some()) };
+        let look =
+            async { Ok(self.seat(name).await.is_none_or(|seat| seat.foreign_reason.is_some())) };
         self.run.decided(&format!("drained {name}"), look).await
     }
 
@@ -305,7 +310,9 @@ impl Rollout<'_> {
         let are_all = |words: &[&str]| results.iter().all(|one| words.contains(&one.as_str()));
         // A fleet that is up to date stays so, whatever the plan says of one silent BMC.
         let has = |result: &str| !output["counts"][result].is_null();
-        let is_declined = has("declined") && !(results.is_empty() && has("already"));
+        let is_refused = |row: &Row| row.result == "declined" && row.target != rows::ANY_TARGET;
+        let is_current = results.is_empty() && !self.rows.values().flatten().any(is_refused);
+        let is_declined = has("declined") && !(is_current && has("already"));
         let outcome = match self.run.to_stop() {
             None if are_all(&["declined", "not_run"]) && is_declined && held.is_empty() => {
                 Outcome::Declined

@@ -99,7 +99,7 @@ async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, 
         let answer = machine.send("withdraw", (step, RESTORING), machine.actor()).await?;
         if answer.sent == Sent::All {
             let text = format!("{why}; the task that waited in the BMC is deleted");
-            return Ok(if operation.may_be_off && !is_definite {
+            return Ok(if (operation.may_be_off || operation.may_go_down) && !is_definite {
                 JobError::Indeterminate(text)
             } else {
                 JobError::Failed(text)

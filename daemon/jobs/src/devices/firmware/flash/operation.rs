@@ -41,6 +41,8 @@ pub struct Operation<'a> {
     pub was_down: bool,
     /// Whether the job has asked for a shutdown, and not for power since.
     pub may_be_off: bool,
+    /// Whether a request for a restart is out, and the machine has not obeyed yet.
+    pub may_go_down: bool,
     /// The boot id that has to go.
     pub old_boot: Option<String>,
     ends_s: u64,
@@ -66,6 +68,7 @@ impl<'a> Operation<'a> {
             is_staged,
             was_down,
             may_be_off: false,
+            may_go_down: false,
             old_boot: None,
             ends_s,
         }

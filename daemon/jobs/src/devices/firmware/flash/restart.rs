@@ -53,6 +53,7 @@ async fn bring_down(operation: &mut Operation<'_>) -> Result<(), JobError> {
     let is_off =
         sight.has_power("off") && kind != Restart::Outlet || take_down(operation, &sight).await?;
     (operation.was_down, operation.is_staged, operation.old_boot) = (true, false, sight.boot);
+    operation.may_go_down = false;
     if is_off {
         request(operation, "on", Step::Power(Power::On)).await?;
         operation.may_be_off = false;
@@ -161,7 +162,7 @@ async fn take_down(operation: &mut Operation<'_>, sight: &Sight) -> Result<bool,
         Step::Cycle { .. } => Ok(false),
         _ => {
             let boot = sight.boot.as_ref().filter(|_| step == Step::Ssh);
-            operation.may_be_off = boot.is_none();
+            (operation.may_be_off, operation.may_go_down) = (boot.is_none(), true);
             match machine.decided("down", goes_down(operation, boot)).await? {
                 true => Ok(boot.is_none()),
                 false if boot.is_none() && has_client_error(&answer) => {

@@ -144,6 +144,10 @@ impl Sending {
             return Ok((watched, Next::GiveUp));
         }
         if watched.0.next(given) == Next::Watch {
+            if self.receipt.is_yes() == Some(false) {
+                let said = &self.receipt.said;
+                machine.run.warn(format!("the BMC answers {said}, and may have the image anyway"));
+            }
             watched =
                 machine.decided(&format!("watched-{nth}"), self.watch(operation, false)).await?;
         }
