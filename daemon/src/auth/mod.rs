@@ -173,11 +173,15 @@ impl Authenticator {
         let before = self.notices.added();
         let login = self.known(credentials, source).await;
         if self.notices.added() != before {
-            // Whoever is let in must not be forgotten with this process. A disk that hangs must not
-            // keep out the person who comes to repair it.
-            let _ = tokio::time::timeout(NOTED_WAIT, self.notices.settled()).await;
+            self.until_noted().await;
         }
         login
+    }
+
+    /// Whoever is let in must not be forgotten with this process. A disk that hangs must not keep
+    /// out the person who comes to repair it.
+    async fn until_noted(&self) {
+        let _ = tokio::time::timeout(NOTED_WAIT, self.notices.settled()).await;
     }
 
     async fn known(&self, credentials: Credentials, source: &str) -> Result<Login, Denied> {
@@ -361,9 +365,10 @@ impl Authenticator {
     }
 
     /// Notes the user whom a code of the console has logged in, or that a code was wrong.
-    pub fn note_code(&self, user: Option<&str>, source: &str) {
+    pub async fn note_code(&self, user: Option<&str>, source: &str) {
         let fact = if user.is_some() { Fact::Login } else { Fact::LoginFailed };
         self.note(fact, user.unwrap_or_default(), source, Some("code"));
+        self.until_noted().await;
     }
 
     /// Notes that a node showed a wrong token to join, and waits as after a wrong password.

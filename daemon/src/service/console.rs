@@ -25,10 +25,15 @@ fn redeem(engine: &Engine, code: &str) -> Option<Grant> {
 }
 
 /// The browser may be on another machine than the code's maker, so this is a login of its own.
-fn log_in_by_code(engine: &Engine, code: &str, source: Source) -> Result<Arc<Caller>, LoginError> {
+async fn log_in_by_code(
+    engine: &Engine,
+    code: &str,
+    source: Source,
+) -> Result<Arc<Caller>, LoginError> {
     let grant = redeem(engine, code).filter(|grant| grant.output.is_none());
     let caller = grant.and_then(|grant| grant.call.caller);
-    engine.auth.note_code(caller.as_ref().map(|caller| caller.user.as_str()), &source_text(source));
+    let user = caller.as_ref().map(|caller| caller.user.as_str());
+    engine.auth.note_code(user, &source_text(source)).await;
     caller.ok_or(LoginError::Wrong)
 }
 
@@ -42,7 +47,7 @@ pub async fn open_session(
     let is_renewal = matches!(proof, Proof::Login(Credentials::Session { .. }));
     let caller = match proof {
         Proof::Login(credentials) => log_in(engine.clone(), credentials, source).await?,
-        Proof::Code(code) => log_in_by_code(&engine, &code, source)?,
+        Proof::Code(code) => log_in_by_code(&engine, &code, source).await?,
     };
     let (state, now_us, idle_s) =
         (engine.board.state(), engine.board.clock_us(), engine.settings.load().console.idle_s);
