@@ -107,6 +107,14 @@ def test_python_takes_the_variables_then_the_login_then_the_socket(sites, shell,
     assert found_by_python() == "lab"
 
 
+def test_python_needs_no_readable_login_beside_the_variables(sites, shell, monkeypatch, tmp_path):
+    for name, value in (sites["lab"].cli_environment() | {"XDG_CONFIG_HOME": tmp_path}).items():
+        monkeypatch.setenv(name, str(value))
+    (tmp_path / "tiebeam").mkdir()
+    (tmp_path / "tiebeam/client.yaml").write_text("{not what login writes\n")
+    assert found_by_python() == "lab"
+
+
 def test_python_finds_a_login_by_its_name(sites, shell, monkeypatch):
     shell(f"{login(sites['lab'])} --cluster lab")
     shell(login(sites["prod"]))

@@ -19,12 +19,9 @@ def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
     Raises:
         ValueError: Neither variables, nor a login, nor a socket name a cluster.
     """
-    home = Path(environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "tiebeam"
-    cluster = environ.get("TIEBEAM_CLUSTER")
-    file = (home / "clusters" / cluster if cluster else home) / "client.yaml"
-    kept = _read(file.read_text(encoding="utf-8-sig")) if file.exists() else {}
     if environ.get("TIEBEAM_URL") or environ.get("TIEBEAM_DEV"):
-        return _named(kept, environ), None
+        return _named(environ), None
+    cluster, kept = environ.get("TIEBEAM_CLUSTER"), _kept(environ)
     if kept.get("url"):
         return _arguments(_overridden(kept, environ)), None
     if cluster:
@@ -35,14 +32,26 @@ def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
     return {"urls": "https://localhost", "learn": False}, socket
 
 
-def _named(kept: dict[str, list[str]], environ: Mapping[str, str]) -> dict[str, Any]:
+def _kept(environ: Mapping[str, str]) -> dict[str, list[str]]:
+    """What `tiebeam login` has written."""
+    home = Path(environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "tiebeam"
+    cluster = environ.get("TIEBEAM_CLUSTER")
+    file = (home / "clusters" / cluster if cluster else home) / "client.yaml"
+    return _read(file.read_text(encoding="utf-8-sig")) if file.exists() else {}
+
+
+def _named(environ: Mapping[str, str]) -> dict[str, Any]:
     """The cluster that the variables name. The kept login counts only if it is for that one."""
     found = arguments_from_environment(environ)
     found["urls"] += environ.get("TIEBEAM_MEMBERS", "").replace(",", " ").split()
     if token_file := environ.get("TIEBEAM_TOKEN_FILE"):
         found.pop("password_file", None)
         found["token"] = Path(token_file).read_text(encoding="utf-8")
-    login = _arguments(_overridden(kept, environ)) if kept.get("url") else {"urls": []}
+    try:
+        login = _arguments(_overridden(_kept(environ), environ))
+    except (KeyError, OSError, RuntimeError, ValueError):
+        # There is no login, or no home that can be read. The variables may be enough.
+        return found
     is_known = set(map(member_url, login["urls"])) & set(map(member_url, found["urls"]))
     return {**login, **found} if is_known and not environ.get("TIEBEAM_DEV") else found
 
