@@ -71,7 +71,7 @@ fn damage_of_the_log_or_the_history_is_told_at_both_doors() {
         if nix::unistd::Uid::effective().is_root() {
             status_at_the_socket(&node, about);
         } else {
-            tiebeam_tests::need::not_run("damage at the socket", "it takes root");
+            tiebeam_tests::prerequisites::not_run("damage at the socket", "it takes root");
         }
         assert_eq!(node.terminate(), 0);
         let check = node.check();

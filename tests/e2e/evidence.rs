@@ -5,7 +5,7 @@
 mod changes;
 
 use super::draining::eventually;
-use super::incidents::{Scene, Seed, id_of, options};
+use crate::full::incidents::{Scene, Seed, id_of, options};
 use changes::{CHANGES, Folder};
 use serde_json::{Value, json};
 use std::path::Path;

@@ -1,35 +1,35 @@
 //! Real processes: a node of its own for every test, seen through the wire by the clients that
 //! people have. Each module holds a part of the contract; nothing here looks inside the daemon.
 
-mod certificates;
-mod change_story;
+pub(crate) mod certificates;
+mod change_lifecycle;
+mod client_quirks;
 mod clients;
 mod cluster;
-mod command_line;
+pub(crate) mod command_line;
+pub(crate) mod commands;
 mod completion;
+mod daemon_cli;
 mod damaged;
-mod devices;
-mod draining;
+pub(crate) mod draining;
 mod endpoints;
 mod events;
 mod evidence;
-mod faults;
-mod habits;
-mod incidents;
 mod jobs;
 mod joining;
 mod kwargs;
 mod last_admin;
 mod offline;
 mod passwords;
+mod readme;
 mod reads;
-mod recorded;
-mod reserve;
+pub(crate) mod released_data;
+pub(crate) mod reserve;
 mod restart;
 mod retention;
+pub(crate) mod security;
 mod settings;
 mod smoke;
-mod starting;
-mod terminal;
+pub(crate) mod terminal;
 mod transcripts;
 mod unix_socket;

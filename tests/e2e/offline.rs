@@ -3,7 +3,7 @@
 
 use super::draining::eventually;
 use super::evidence::verify;
-use super::incidents::{happened, id_of};
+use crate::full::incidents::{happened, id_of};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

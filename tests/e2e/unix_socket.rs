@@ -37,7 +37,10 @@ fn the_callers_of_the_socket_are_who_the_kernel_says() {
         return;
     }
     if !is_root() {
-        tiebeam_tests::need::not_run("unix socket", "it takes root to call as other users");
+        tiebeam_tests::prerequisites::not_run(
+            "unix socket",
+            "it takes root to call as other users",
+        );
         return;
     }
     let node = TestNode::start(Options::default());
@@ -71,7 +74,10 @@ fn the_callers_of_the_socket_are_who_the_kernel_says() {
 fn jobs_by_the_socket_name_their_process() {
     let node = TestNode::start(Options::default());
     if !is_root() {
-        tiebeam_tests::need::not_run("unix socket records", "the caller is user root for uid 0");
+        tiebeam_tests::prerequisites::not_run(
+            "unix socket records",
+            "the caller is user root for uid 0",
+        );
         return;
     }
     let mut wire = Wire::unix(&node.socket()).expect("a connection");

@@ -7,19 +7,19 @@
 
 pub mod cluster;
 pub mod crash;
-pub mod door;
 pub mod failover;
-pub mod need;
 pub mod net;
 pub mod node;
+pub mod prerequisites;
 pub mod program;
-pub mod shape;
+pub mod raw_connection;
+pub mod scaling;
 pub mod sim;
 pub mod tls;
 pub mod transcript;
 pub mod wire;
 
-pub use need::need;
 pub use node::{Options, TestNode};
+pub use prerequisites::need;
 pub use program::{Ended, client_program, run, tiebeamd_program};
 pub use wire::{Login, Reply, Wire};

@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
-use tiebeam_tests::{Options, TestNode, crash, failover, shape, sim};
+use tiebeam_tests::{Options, TestNode, crash, failover, scaling, sim};
 
 /// As in the daemon; the simulation is a tenth faster with it.
 #[global_allocator]
@@ -42,10 +42,10 @@ enum Suite {
 fn shape(jobs: usize, connections: usize) -> ExitCode {
     let node = TestNode::start(Options::default());
     let login = node.admin();
-    let subject = shape::Subject { address: node.address, ca_file: &node.ca_file, login: &login };
-    let figures = shape::measure(subject, jobs, connections);
+    let subject = scaling::Subject { address: node.address, ca_file: &node.ca_file, login: &login };
+    let figures = scaling::measure(subject, jobs, connections);
     println!("{figures}");
-    if figures.ratio() <= shape::RATIO_MAX { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if figures.ratio() <= scaling::RATIO_MAX { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn main() -> ExitCode {

@@ -5,7 +5,7 @@
 //! by a panic. The network of the machine is not touched. Clients reach every node whatever is cut
 //! between nodes. Faults are rules of nftables at the bridge.
 
-use crate::need::need;
+use crate::prerequisites::need;
 use crate::program::{command, run};
 use nix::sched::{CloneFlags, setns};
 use std::fs::File;

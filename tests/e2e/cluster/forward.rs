@@ -5,7 +5,7 @@ use crate::e2e::draining::{gauge, may_sleep};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::need::{self, need};
+use tiebeam_tests::prerequisites::{self, need};
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Login, Options, Wire, run};
 
@@ -118,7 +118,7 @@ fn calls_that_a_draining_node_passed_on_are_answered_as_its_own() {
 #[test]
 fn the_unix_socket_of_a_follower_never_redirects() {
     if !nix::unistd::Uid::effective().is_root() {
-        return need::not_run("unix socket of a follower", "it takes root");
+        return prerequisites::not_run("unix socket of a follower", "it takes root");
     }
     let cluster = TestCluster::start(3, &Options::default());
     let at = follower(&cluster);
@@ -137,7 +137,7 @@ fn the_unix_socket_of_a_follower_never_redirects() {
 #[test]
 fn root_of_another_node_is_nobody_where_the_master_says_so() {
     if !nix::unistd::Uid::effective().is_root() {
-        return need::not_run("unix socket of a follower", "it takes root");
+        return prerequisites::not_run("unix socket of a follower", "it takes root");
     }
     let cluster =
         TestCluster::start(3, &Options::default().set("unix_socket.remote_root", "false"));

@@ -1,6 +1,6 @@
 //! What can be done to a copy of a folder `jobs`.
 
-use crate::e2e::incidents::Seed;
+use crate::full::incidents::Seed;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -25,7 +25,7 @@ def sites(make_module_cluster):
 def shell(tmp_path, monkeypatch):
     """A shell in an empty home, which is this process's, too."""
     for name in list(os.environ):
-        if name.startswith(("TIEBEAM", "XDG")) and name not in ("TIEBEAM_BIN", "TIEBEAM_TESTS"):
+        if name.startswith(("TIEBEAM", "XDG")) and name not in ("TIEBEAM_BIN_DIR", "TIEBEAM_TESTS"):
             monkeypatch.delenv(name)
     # The socket is named so that a node of this machine is never called.
     variables = {"HOME": str(tmp_path / "my home"), "TIEBEAM_SOCKET": str(tmp_path / "none")}

@@ -240,7 +240,7 @@ def test_the_program_alone_in_an_empty_folder_serves_every_file(
     make_cluster, tmp_path, monkeypatch
 ):
     alone = Path(shutil.copy(program("tiebeamd"), tmp_path)).read_bytes()
-    monkeypatch.setenv("TIEBEAM_BIN", str(tmp_path))
+    monkeypatch.setenv("TIEBEAM_BIN_DIR", str(tmp_path))
     monkeypatch.chdir(tmp_path)
     node = make_cluster(3, environment={"PATH": tmp_path}).nodes[-1]
     names = [file.relative_to(SOURCES) for file in SOURCES.rglob("*.*")]

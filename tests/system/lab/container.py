@@ -20,7 +20,7 @@ def _tree():
         lacking("root, who may boot a container")
     need("debootstrap")
     folder = CHECKOUT / os.environ.get("CARGO_TARGET_DIR", "target") / "systemd"
-    printed_by("sh", CHECKOUT / "tests/systemd/tree.sh", folder, timeout=600)
+    printed_by("sh", CHECKOUT / "tests/full/systemd/tree.sh", folder, timeout=600)
     return folder / "tree"
 
 

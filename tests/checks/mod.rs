@@ -1,0 +1,4 @@
+//! Checks of the repository itself: the style of the code, and the documents against the code.
+
+mod docs;
+mod tidy;

@@ -1,0 +1,197 @@
+//! A machine that boots: systemd in a container, whose power `ipmi_sim` switches.
+//!
+//! Each boot has its own boot id. The container borrows the host's `/usr` for `sshd` and `slurmd`,
+//! and starts nothing else, so a boot is cheap.
+
+use super::ipmi::IpmiSim;
+use super::{GROUP, Lab, Reach, eventually, host, slurm, sshd};
+use crate::full::systemd::machine::{Tree, leader_of, prepare_host, signal};
+use nix::sys::signal::Signal;
+use std::fs::{self, File};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tiebeam_tests::node::read;
+use tiebeam_tests::prerequisites::not_run;
+use tiebeam_tests::program::command;
+use tiebeam_tests::run;
+
+/// The exit status of `systemd-nspawn` when the system inside asks for a reboot.
+const REBOOT: i32 = 133;
+/// Starts a container whose uptime begins at zero: Slurm knows a reboot by that.
+const START: &str = r#"read up rest </proc/uptime
+exec unshare --time --boottime=-${up%.*} systemd-nspawn "$@" 2>&1"#;
+const TICK: Duration = Duration::from_millis(50);
+/// Where systemd may keep track of processes, with version 2 of control groups or with both.
+const HIERARCHIES: [&str; 3] =
+    ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"];
+
+/// The machine `n0001`, `n0002`, …. It loses its power when it is dropped.
+pub struct Container {
+    /// Its BMC.
+    pub bmc: IpmiSim,
+    board: Option<(Sender<()>, JoinHandle<()>)>,
+    tree: Tree,
+}
+
+impl Container {
+    /// Boots machines 1 to `count`, with `slurmd` if the lab has Slurm. `None` if the host cannot.
+    #[track_caller]
+    pub fn boot(lab: &Lab, count: u32) -> Option<Vec<Container>> {
+        let base = lab.net.outside(prepare_host).map_err(|why| not_run(GROUP, &why)).ok()?;
+        let all = (1..=count).map(|machine| Container::plug_in(lab, &base, machine)).collect();
+        for machine in 1..=count {
+            eventually("sshd listens", || TcpStream::connect((host(machine), 22)).ok());
+        }
+        Some(all)
+    }
+
+    #[track_caller]
+    fn plug_in(lab: &Lab, base: &Path, machine: u32) -> Container {
+        let name = format!("{}-{machine}", lab.folder.file_name().expect("a name").display());
+        let (tree, bmc) = (Tree::new(&name, base), IpmiSim::start(lab, machine));
+        install(lab, &tree, machine);
+        let board = Board::new(lab, &name, &tree, machine);
+        let ((plug, socket), power_file) = (mpsc::channel(), bmc.power_file.clone());
+        let thread = lab.inside(|| std::thread::spawn(move || board.follow(&power_file, &socket)));
+        Container { bmc, board: Some((plug, thread)), tree }
+    }
+
+    /// The id of each boot so far, as the machine itself has noted it.
+    pub fn boots(&self) -> Vec<String> {
+        read(&self.tree.root().join("boots")).lines().map(str::to_owned).collect()
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        if let Some((plug, thread)) = self.board.take() {
+            drop(plug);
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Writes the units of a machine.
+#[track_caller]
+fn install(lab: &Lab, tree: &Tree, machine: u32) {
+    tree.chroot(&["useradd", "--system", "sshd"]);
+    let hosts = format!("127.0.0.1 localhost n{machine:04}\n");
+    fs::write(tree.root().join("etc/hosts"), hosts).expect("a file in the tree");
+    let unit = |name: &str, text: &str| {
+        let head =
+            "[Unit]\nDefaultDependencies=no\nConflicts=shutdown.target\nBefore=shutdown.target";
+        let file = tree.root().join("etc/systemd/system").join(name);
+        fs::write(file, format!("{head}\n{text}\n")).expect("a file in the tree");
+    };
+    let settings = sshd::settings_file(lab, host(machine), "");
+    let sshd = format!(
+        "[Service]\nRuntimeDirectory=sshd\nStandardOutput=null\n\
+         ExecStartPre=/bin/sh -c 'cat /proc/sys/kernel/random/boot_id >>/boots'\n\
+         ExecStart=/usr/sbin/sshd -D -f {settings}"
+    );
+    // As on real machines, `slurmd` starts after `sshd` when the machine comes back.
+    let late = "[ $(wc -l </boots) = 1 ] || sleep 2; exec \"$@\"";
+    fs::write(tree.root().join("late"), late).expect("a file in the tree");
+    let slurmd = format!(
+        "ConditionPathExists={0}\nAfter=ssh.service\n[Service]\n\
+         StandardOutput=append:{0}-{machine}.log\n\
+         KillSignal=SIGKILL\nEnvironment=SLURM_CONF={0}\n\
+         ExecStart=/bin/sh /late /usr/sbin/slurmd -D -N %H",
+        lab.folder.join(slurm::CONFIGURATION).display()
+    );
+    unit("ssh.service", &sshd);
+    unit("slurmd.service", &slurmd);
+    unit("lab.target", "Wants=ssh.service slurmd.service");
+}
+
+/// The hardware of a machine. It runs on the devices' side.
+struct Board {
+    machine: u32,
+    nspawn: Command,
+    /// Containers that shared control groups would stop each other's services.
+    groups: Vec<PathBuf>,
+    system: Option<Child>,
+}
+
+impl Board {
+    #[track_caller]
+    fn new(lab: &Lab, name: &str, tree: &Tree, machine: u32) -> Board {
+        let roots = HIERARCHIES.iter().map(Path::new);
+        let mounted = roots.filter(|root| root.join("cgroup.procs").exists());
+        let groups: Vec<PathBuf> = mounted.map(|root| root.join(name)).collect();
+        let mut script = String::new();
+        for group in &groups {
+            script += &format!("mkdir -p {0}; echo $$ >{0}/cgroup.procs; ", group.display());
+        }
+        let mut nspawn = command("sh", &["-ec", &(script + START), "sh"]);
+        nspawn
+            .args(["--quiet", "--register=no", "--keep-unit", "--console=pipe", "--bind-ro=/usr"])
+            .args(["--link-journal=no", "--machine", name, &format!("--hostname=n{machine:04}")])
+            .arg("--bind-ro=/etc/alternatives")
+            .arg(format!("--bind={}", lab.folder.display()))
+            .arg(format!("--directory={}", tree.root().display()))
+            .args(["--boot", "systemd.unit=lab.target"])
+            .stdin(Stdio::null())
+            .stdout(
+                File::create(lab.write(&format!("console-{machine}.log"), "")).expect("a file"),
+            );
+        Board { machine, nspawn, groups, system: None }
+    }
+
+    /// Does what the BMC and the system ask for, until the plug is pulled.
+    fn follow(mut self, power_file: &Path, socket: &Receiver<()>) {
+        let mut done = 0;
+        while socket.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+            let request = read(power_file).lines().nth(done).map(str::to_owned);
+            done += usize::from(request.is_some());
+            let ended = self.system.as_mut().and_then(|system| system.try_wait().ok()?);
+            match request.as_deref() {
+                Some("0") => {
+                    self.reach(Reach::Silent);
+                    self.cut();
+                }
+                Some("1") if self.system.is_none() => self.start(),
+                Some("reset") if self.system.is_some() => self.start(),
+                _ if ended.is_some_and(|status| status.code() == Some(REBOOT)) => self.start(),
+                _ => {}
+            }
+        }
+    }
+
+    fn reach(&self, reach: Reach) {
+        run(&mut command("nft", &[reach.rules(self.machine)]), "").ok();
+    }
+
+    fn start(&mut self) {
+        self.cut();
+        self.reach(Reach::Open);
+        self.system = Some(self.nspawn.spawn().expect("a shell can be started"));
+    }
+
+    /// Kills PID 1, and with it all inside. The container would outlive a killed `systemd-nspawn`.
+    fn cut(&mut self) {
+        let Some(mut system) = self.system.take() else { return };
+        while matches!(system.try_wait(), Ok(None)) {
+            leader_of(system.id()).into_iter().for_each(|pid| signal(pid, Signal::SIGKILL));
+            std::thread::sleep(TICK);
+        }
+        self.groups.iter().for_each(|group| remove_group(group));
+    }
+}
+
+impl Drop for Board {
+    fn drop(&mut self) {
+        self.cut();
+    }
+}
+
+/// Removes an empty control group and those below it.
+fn remove_group(group: &Path) {
+    let entries = fs::read_dir(group).into_iter().flatten().flatten().map(|entry| entry.path());
+    entries.filter(|path| path.is_dir()).for_each(|path| remove_group(&path));
+    let _ = fs::remove_dir(group);
+}

@@ -1,0 +1,61 @@
+//! OpenStack's Redfish emulator, sushy-tools. Its power follows a request after 1 to 11 seconds.
+
+use super::process::Process;
+use super::{GROUP, Lab, USER, bmc};
+use serde_json::{Value, json};
+use std::net::TcpStream;
+use tiebeam_tests::need;
+use tiebeam_tests::program::{command, profile_folder};
+
+/// The lab's password by bcrypt, at the lowest cost: the emulator hashes at every request.
+const PASSWORD_HASH: &str = "$2b$04$p0XFwZM8lH.Yibbcdp/71Ow2nIzKHiZG3GdrSEiu1flDk6rKd/9jW";
+
+/// The id and UUID of a machine's system.
+pub fn system(machine: u32) -> String {
+    format!("5c0ffee0-1234-4abc-8def-{machine:012}")
+}
+
+/// A BMC on port 443.
+pub struct Sushy(Process);
+
+impl Sushy {
+    /// Starts one BMC for these machines, each `On` or `Off`, at the address of the first one's.
+    /// `None` if the emulator cannot be installed.
+    #[track_caller]
+    pub fn start(lab: &Lab, machines: &[(u32, &str)]) -> Option<Sushy> {
+        let packages = profile_folder().with_file_name("sushy-tools").display().to_string();
+        let maker = concat!(env!("CARGO_MANIFEST_DIR"), "/full/devices/lab/sushy-packages");
+        if !lab.net.outside(|| need(GROUP, &[maker, &packages])) {
+            return None;
+        }
+        let address = bmc(machines[0].0);
+        let name = format!("sushy-{address}");
+        let write = |file: &str, text: &str| lab.write(&format!("{name}/{file}"), text);
+        let own = rcgen::generate_simple_self_signed(["bmc".to_owned()]).expect("a certificate");
+        let systems = machines.iter().map(|(machine, power)| {
+            json!({"uuid": system(*machine), "name": format!("m{machine}"),
+                   "power_state": power, "nics": []})
+        });
+        let settings = [
+            ("LISTEN_IP", json!(address)),
+            ("LISTEN_PORT", json!(443)),
+            ("SSL_CERT", json!(write("cert.pem", &own.cert.pem()))),
+            ("SSL_KEY", json!(write("key.pem", &own.signing_key.serialize_pem()))),
+            ("AUTH_FILE", json!(write("users", &format!("{USER}:{PASSWORD_HASH}\n")))),
+            ("STATE_DIR", json!(lab.folder.join(&name))),
+            ("FAKE_SYSTEMS", systems.collect::<Value>()),
+        ];
+        let settings = settings.map(|(key, value)| format!("SUSHY_EMULATOR_{key} = {value}\n"));
+        let settings = write("settings", &settings.concat());
+        let arguments = ["-m", "sushy_tools.emulator.main", "--fake", "--config", &settings];
+        let mut python = command(format!("{packages}/bin/python"), &arguments);
+        let process = lab.inside(|| Process::start(lab, &name, python.env("TMPDIR", &lab.folder)));
+        Some(Sushy(process.ready_when(|_| TcpStream::connect((address, 443)).is_ok())))
+    }
+
+    /// How many requests to change the power of this machine have come.
+    pub fn resets(&self, machine: u32) -> usize {
+        let request = format!("POST /redfish/v1/Systems/{}/Actions", system(machine));
+        self.0.printed().matches(&request).count()
+    }
+}

@@ -1,0 +1,268 @@
+//! Incidents, each by a script that knows the truth: `what_happened` has every fact, none in the
+//! wrong order, and its first line answers. Who, when and where vary with the seed.
+//!
+//! Other tests stage some incidents already and ask for them there: a log that fails in
+//! `faults/disks.rs`, a restored backup in `e2e/offline.rs`, an upgrade in `e2e/released_data.rs`.
+
+mod changes;
+mod clocks;
+mod logins;
+mod machines;
+mod masters;
+
+use crate::e2e::draining::eventually;
+use nix::unistd::{Uid, User};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tiebeam_proto::time::Time;
+use tiebeam_tests::cluster::TestCluster;
+use tiebeam_tests::{Login, Options, TestNode};
+use tiebeamd::home::clock::wall_now;
+
+/// Varies people, values, moments and nodes. `TIEBEAM_INCIDENT_SEED` chooses another run.
+pub struct Seed(u64);
+
+impl Seed {
+    /// `own` keeps the tests of one run from making the same choices.
+    pub fn new(own: u64) -> Seed {
+        let given = std::env::var("TIEBEAM_INCIDENT_SEED").ok();
+        let seed: u64 = given.map_or(0, |text| text.parse().expect("a seed is a number"));
+        println!("TIEBEAM_INCIDENT_SEED={seed}");
+        Seed(seed.wrapping_mul(1009).wrapping_add(own))
+    }
+
+    /// A number below `end`.
+    pub fn below(&mut self, end: usize) -> usize {
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % end
+    }
+
+    pub fn one_of<T: Clone>(&mut self, all: &[T]) -> T {
+        all[self.below(all.len())].clone()
+    }
+
+    fn shuffled<T, const N: usize>(&mut self, mut all: [T; N]) -> [T; N] {
+        (1..N).for_each(|at| all.swap(at, self.below(at + 1)));
+        all
+    }
+
+    fn people(&mut self) -> [&'static str; 5] {
+        self.shuffled(["alice", "bob", "carol", "dave", "frida"])
+    }
+
+    /// Moves the next step against the timers of the nodes.
+    fn pause(&mut self) {
+        std::thread::sleep(Duration::from_millis(self.below(500) as u64));
+    }
+}
+
+/// The output of `what_happened`.
+pub struct Story {
+    pub answers: Vec<String>,
+    pub rows: Vec<Value>,
+}
+
+impl Story {
+    #[track_caller]
+    pub fn of(result: &Value) -> Story {
+        assert_eq!(result["result_code"], 0, "{result}");
+        let output = &result["result_output"];
+        let texts = output["answers"].as_array().expect("answers").iter();
+        Story {
+            answers: texts.map(|text| text.as_str().expect("text").to_owned()).collect(),
+            rows: output["rows"].as_array().expect("rows").clone(),
+        }
+    }
+
+    /// The rows that tell a fact.
+    pub fn all(&self, fact: &[&str]) -> Vec<&Value> {
+        self.rows.iter().filter(|row| tells(row, fact)).collect()
+    }
+
+    /// The only row that tells a fact.
+    #[track_caller]
+    pub fn once(&self, fact: &[&str]) -> &Value {
+        assert_eq!(self.count(fact), 1, "{fact:?} in {self}");
+        self.all(fact)[0]
+    }
+
+    /// How often a fact is told, folded rows included.
+    pub fn count(&self, fact: &[&str]) -> u64 {
+        self.all(fact).iter().map(|row| row["count"].as_u64().unwrap_or(1)).sum()
+    }
+
+    /// Rows tell these facts, in this order.
+    #[track_caller]
+    pub fn has(&self, facts: &[&[&str]]) {
+        let mut rows = self.rows.iter();
+        for fact in facts {
+            assert!(rows.any(|row| tells(row, fact)), "{fact:?} is missing or too early: {self}");
+        }
+    }
+
+    /// The first line has these words, in this order.
+    #[track_caller]
+    pub fn answers(&self, words: &[&str]) {
+        assert!(has_words(&self.answers[0], words), "{words:?} in the first line of {self}");
+    }
+
+    /// Some line of the answers has these words, in this order.
+    #[track_caller]
+    pub fn mentions(&self, words: &[&str]) {
+        assert!(self.answers.iter().any(|line| has_words(line, words)), "{words:?} in {self}");
+    }
+}
+
+impl std::fmt::Display for Story {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.answers.iter().try_for_each(|line| write!(out, "\n{line}"))?;
+        self.rows.iter().try_for_each(|row| write!(out, "\n{row}"))
+    }
+}
+
+/// A fact is a row's `who` (empty for anybody), its `what`, and then any of these: its job, its
+/// reason, parts of its text.
+fn tells(row: &Value, fact: &[&str]) -> bool {
+    let [who, what, more @ ..] = fact else { panic!("{fact:?} lacks who or what") };
+    let text = row["text"].as_str().unwrap_or_default();
+    let has = |word: &&str| row["job"] == *word || row["reason"] == *word || text.contains(word);
+    (who.is_empty() || row["who"] == *who) && row["what"] == *what && more.iter().all(has)
+}
+
+fn has_words(line: &str, words: &[&str]) -> bool {
+    words.iter().try_fold(line, |rest, word| Some(rest.split_once(word)?.1)).is_some()
+}
+
+#[track_caller]
+pub fn happened(cluster: &TestCluster, params: Value) -> Story {
+    Story::of(&cluster.exec("what_happened", params))
+}
+
+/// Asks until all these facts are told. A failure shows the last story.
+#[track_caller]
+pub fn told(cluster: &TestCluster, params: Value, facts: &[&[&str]]) -> Story {
+    struct Last(String);
+    impl Drop for Last {
+        fn drop(&mut self) {
+            if std::thread::panicking() {
+                eprintln!("the last story: {}", self.0);
+            }
+        }
+    }
+    let mut last = Last(String::new());
+    eventually(&format!("{facts:?} is told"), || {
+        let story = happened(cluster, params.clone());
+        if facts.iter().all(|fact| story.count(fact) > 0) {
+            return Some(story);
+        }
+        last.0 = story.to_string();
+        // Every question is a record that the next one has to read.
+        std::thread::sleep(Duration::from_millis(200));
+        None
+    })
+}
+
+/// Nodes that run `/bin/sh`, and that do not elect another master because the machine is busy.
+pub fn options() -> Options {
+    let own = User::from_uid(Uid::effective()).ok().flatten().filter(|user| !user.uid.is_root());
+    Options::default()
+        .set("raft.election_ticks", "60")
+        .set("exec.enabled", "true")
+        .set("exec.allow", "/bin/sh")
+        .set("exec.users", own.as_ref().map_or("nobody", |user| &user.name))
+}
+
+/// A cluster whose nodes are killed at the end: the last one to stop would wait long for a master.
+pub struct Scene(pub TestCluster);
+
+impl std::ops::Deref for Scene {
+    type Target = TestCluster;
+
+    fn deref(&self) -> &TestCluster {
+        &self.0
+    }
+}
+
+impl std::ops::DerefMut for Scene {
+    fn deref_mut(&mut self) -> &mut TestCluster {
+        &mut self.0
+    }
+}
+
+impl Drop for Scene {
+    fn drop(&mut self) {
+        for node in &mut self.nodes {
+            if node.is_running() && node.ended().is_none() {
+                node.kill9();
+            }
+        }
+    }
+}
+
+/// Three voters whose starts are told, and the places of the master and of the two others.
+fn three(seed: &mut Seed) -> (Scene, [usize; 3]) {
+    let cluster = Scene(TestCluster::start(3, &options()));
+    told(&cluster, json!({}), &[&["n12", "started"], &["n13", "started"]]);
+    let places = seed.shuffled([0, 1, 2]);
+    lead(&cluster, places[0]);
+    seed.pause();
+    (cluster, places)
+}
+
+/// Makes the node at a place the master, and waits until that is told.
+pub fn lead(cluster: &TestCluster, place: usize) {
+    let since = wall_now();
+    if cluster.master() != place {
+        cluster.wait_for("the master hands over", |cluster| {
+            cluster.exec("master_change", json!({"nids": [11 + place]}));
+            cluster.master() == place
+        });
+        // A corrected time may be wrong by a second.
+        let since = Time(since.0 - 1_000_000);
+        told(cluster, json!({"since": since, "about": name(place)}), &[&[name(place), "master"]]);
+    }
+}
+
+/// The name of the node at a place.
+pub fn name(place: usize) -> &'static str {
+    ["n11", "n12", "n13"][place]
+}
+
+pub fn id_of(result: &Value) -> String {
+    result["result_jobid"].as_str().expect("an id").to_owned()
+}
+
+/// Changes a value as `admin`; gives the job's id.
+#[track_caller]
+fn change(cluster: &TestCluster, value: &str) -> String {
+    let result = cluster.exec("config_set", json!({"path": "app/step", "value": value}));
+    assert_eq!(result["result_code"], 0, "{result}");
+    id_of(&result)
+}
+
+/// Runs a command on a node for as long as `meanwhile` takes; gives the id of the ended job.
+fn during_a_job(
+    cluster: &mut TestCluster,
+    (login, place): (&Login, usize),
+    meanwhile: impl FnOnce(&mut TestCluster),
+) -> String {
+    let gate = cluster.nodes[place].folder.join("gate");
+    let text = format!("until test -e {}; do sleep 0.1; done", gate.display());
+    let params = json!({"argv": ["/bin/sh", "-c", text], "nodes": [11 + place]});
+    let id = cluster.call(login, "job_start", json!(["command_run", {"params": params}]));
+    cluster.wait_for("the command runs", |cluster| !cluster.nodes[place].shims().is_empty());
+    meanwhile(cluster);
+    std::fs::write(gate, "").expect("a new file");
+    let result = cluster.result(id.expect("a job").as_str().expect("an id"));
+    assert_eq!(result["result_code"], 0, "{result}");
+    id_of(&result)
+}
+
+/// Shows a wrong password to this node, whoever the master is.
+fn fail_to_log_in(node: &TestNode, user: &str) {
+    // A node that is too busy to verify a password answers 503 and counts nothing.
+    eventually("the login is refused", || {
+        (node.get(&Login::basic(user, "a wrong one"), "/metrics").status == 401).then_some(())
+    });
+}

@@ -1,0 +1,255 @@
+//! The commands of the manual are run, as they stand, on machines that boot.
+//!
+//! A page says where a block of commands is run, by a comment that a reader does not see:
+//!
+//! - `<!-- on n11 n12 -->` before a block: it is run on these machines;
+//! - `<!-- on n11: COMMAND -->`: something that the page takes for granted;
+//! - `<!-- copy n11:FILE n12:FILE -->`: a step that the text names without a command;
+//! - `<!-- let WORD on n11: COMMAND -->`: what the command prints stands for the word from then on.
+//!
+//! `workstation` is this machine, with a folder and a home of its own; `checkout` is this
+//! repository. Every command must end with 0.
+
+use crate::full::systemd::machine::{DATA, Machine};
+use crate::full::systemd::turn;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tiebeam_tests::net::Net;
+use tiebeam_tests::prerequisites::not_run;
+use tiebeam_tests::program::{command, profile_folder, run};
+
+/// How machines are called before their number.
+const FIRST: usize = 11;
+/// Where the checkout is on a machine.
+const CHECKOUT: &str = "root/tiebeam";
+
+/// What a page wants done.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Run { on: Vec<String>, script: String },
+    Copy { from: String, to: String },
+    Let { word: String, on: String, script: String },
+}
+
+/// The steps of a page; an error names the line of a block that is run nowhere.
+fn steps(text: &str) -> Result<Vec<Step>, usize> {
+    let (mut steps, mut place, mut block) = (Vec::new(), None, None::<String>);
+    for (at, line) in text.lines().enumerate() {
+        let line = line.trim_start();
+        let directive = line.strip_prefix("<!-- ").and_then(|line| line.strip_suffix(" -->"));
+        match (&mut block, line) {
+            (Some(_), "```") => {
+                let (on, script) = (place.take().ok_or(at)?, block.take().unwrap_or_default());
+                steps.push(Step::Run { on, script });
+            }
+            (Some(script), line) => script.push_str(&format!("{line}\n")),
+            (None, "```sh") if place.is_none() => return Err(at + 1),
+            (None, "```sh") => block = Some(String::new()),
+            (None, _) => match directive.map(read) {
+                Some(Read::Place(on)) => place = Some(on),
+                Some(Read::Step(step)) => steps.push(step),
+                Some(Read::Other) | None => {}
+            },
+        }
+    }
+    Ok(steps)
+}
+
+enum Read {
+    Place(Vec<String>),
+    Step(Step),
+    Other,
+}
+
+fn read(directive: &str) -> Read {
+    let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+    let (head, script) = match directive.split_once(": ") {
+        Some((head, script)) => (head, Some(script.to_owned())),
+        None => (directive, None),
+    };
+    match (words(head).as_slice(), script) {
+        ([on, places @ ..], None) if on == "on" => Read::Place(places.to_vec()),
+        ([on, places @ ..], Some(script)) if on == "on" => {
+            Read::Step(Step::Run { on: places.to_vec(), script })
+        }
+        ([copy, from, to], None) if copy == "copy" => {
+            Read::Step(Step::Copy { from: from.clone(), to: to.clone() })
+        }
+        ([be, word, on, place], Some(script)) if be == "let" && on == "on" => {
+            Read::Step(Step::Let { word: word.clone(), on: place.clone(), script })
+        }
+        _ => Read::Other,
+    }
+}
+
+/// Machines and a workstation.
+struct World {
+    machines: Vec<Machine>,
+    net: Net,
+    workstation: PathBuf,
+    words: Vec<(String, String)>,
+}
+
+impl World {
+    fn new(machines: Vec<Machine>, net: Net) -> World {
+        let name = format!("tiebeam-manual-{}-{}", std::process::id(), machines.len());
+        let workstation = std::env::temp_dir().join(name);
+        fs::create_dir_all(&workstation).expect("a new folder");
+        World { machines, net, workstation, words: Vec::new() }
+    }
+
+    fn machine(&self, name: &str) -> &Machine {
+        let number = name.strip_prefix('n').and_then(|number| number.parse::<usize>().ok());
+        let machine = number.and_then(|number| self.machines.get(number.checked_sub(FIRST)?));
+        machine.unwrap_or_else(|| panic!("there is no machine {name}"))
+    }
+
+    /// Where a file of the manual is here; on the workstation it is in the folder.
+    fn file(&self, place: &str) -> PathBuf {
+        let (name, path) = place.split_once(':').expect("MACHINE:FILE");
+        match name {
+            "workstation" => self.workstation.join(path),
+            name => self.machine(name).path(path.trim_start_matches('/')),
+        }
+    }
+
+    /// The text with this network's addresses and the words that were learned.
+    fn own(&self, text: &str) -> String {
+        let mut text = text.to_owned();
+        for (nth, _) in self.machines.iter().enumerate() {
+            let address = self.net.address(nth).ip().to_string();
+            text = text.replace(&format!("10.10.10.{}", FIRST + nth), &address);
+        }
+        self.words.iter().fold(text, |text, (word, value)| text.replace(word, value))
+    }
+
+    /// Runs a script: what it printed.
+    fn run(&self, on: &str, script: &str) -> String {
+        let script = format!("set -e\n{}", self.own(script));
+        let ended = match on {
+            "workstation" => {
+                let path = std::env::var("PATH").unwrap_or_default();
+                let path = format!("{}:{path}", profile_folder().display());
+                let mut shell = command("sh", &["-c", &script]);
+                shell.current_dir(&self.workstation).env("HOME", &self.workstation);
+                run(shell.env("PATH", path), "")
+            }
+            "checkout" => {
+                let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+                let mut shell = command("sh", &["-c", &script]);
+                // Cargo sets these for tests, and ring's build script watches them. With them, all
+                // that needs TLS would be built again here, and once more afterwards.
+                for (name, _) in std::env::vars() {
+                    if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+                        shell.env_remove(name);
+                    }
+                }
+                run(shell.current_dir(root), "")
+            }
+            name => {
+                let script = format!("export HOME=/root; cd /{CHECKOUT}; {script}");
+                self.machine(name).run(&["sh", "-c", &script])
+            }
+        };
+        assert_eq!(ended.code, 0, "on {on}:\n{script}\n{}{}", ended.out, ended.err);
+        ended.out
+    }
+
+    fn follow(&mut self, page: &str) {
+        let path = format!("daemon/docs/{page}");
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&path);
+        let text = fs::read_to_string(file).expect("the page is there");
+        let steps = steps(&text).unwrap_or_else(|line| panic!("{path}:{line} is run nowhere"));
+        assert!(!steps.is_empty(), "{path} has no commands");
+        for step in steps {
+            match step {
+                Step::Run { on, script } => {
+                    on.iter().for_each(|on| drop(self.run(on, &script)));
+                }
+                Step::Copy { from, to } => {
+                    let (from, to) = (self.file(&from), self.file(&to));
+                    fs::copy(&from, to).unwrap_or_else(|error| panic!("{from:?}: {error}"));
+                }
+                Step::Let { word, on, script } => {
+                    let value = self.run(&on, &script).trim().to_owned();
+                    assert!(!value.is_empty(), "{word} is nothing: {script}");
+                    self.words.push((word, value));
+                }
+            }
+        }
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.workstation);
+    }
+}
+
+/// Puts what somebody has who built the programs on a machine.
+fn check_out(machine: &Machine) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let target = machine.path(CHECKOUT).join("target/release");
+    fs::create_dir_all(&target).expect("a new folder");
+    let copy = |from: &Path, to: PathBuf| {
+        let mut copy = Command::new("cp");
+        run(copy.args(["--recursive", "--remove-destination"]).arg(from).arg(to), "").ok();
+    };
+    copy(&root.join("etc"), machine.path(CHECKOUT).join("etc"));
+    for program in ["tiebeamd", "tiebeam"] {
+        copy(&profile_folder().join(program), target.join(program));
+        copy(&profile_folder().join(program), machine.path("usr/bin").join(program));
+    }
+}
+
+/// Follows pages on so many machines that are a cluster already, or bare ones.
+fn on_machines(count: u8, is_cluster: bool, pages: &[&str]) {
+    let _turn = turn();
+    let Some(net) = Net::new("manual", count) else { return };
+    let booted = match is_cluster {
+        true => Machine::boot_cluster(&net, count.into(), ""),
+        false => Machine::boot_bare(&net, count.into()),
+    };
+    let machines = match booted {
+        Ok(machines) => machines,
+        Err(reason) => return not_run("manual", &reason),
+    };
+    machines.iter().for_each(check_out);
+    let mut world = World::new(machines, net);
+    if is_cluster {
+        let ca = world.machine("n11").path(DATA).join("keys/ca.crt");
+        fs::copy(ca, world.workstation.join("ca.crt")).expect("it can be copied");
+    }
+    pages.iter().for_each(|page| world.follow(page));
+}
+
+#[test]
+fn operating() {
+    on_machines(4, false, &["operating.md"]);
+}
+
+#[test]
+fn troubleshooting() {
+    on_machines(3, true, &["troubleshooting.md"]);
+}
+
+#[test]
+fn security_and_monitoring() {
+    on_machines(1, true, &["security.md", "monitoring.md"]);
+}
+
+#[test]
+fn a_page_says_where_its_commands_are_run() {
+    let text = "<!-- on n11: true -->\n- x\n  <!-- on n11 n12 -->\n  ```sh\n  a \\\n    b\n  ```\n\
+                <!-- copy n11:/a n12:/b -->\n```\nnot this\n```\n<!-- let ID on n12: id -->\n";
+    let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+    let expected = [
+        Step::Run { on: names(&["n11"]), script: "true".to_owned() },
+        Step::Run { on: names(&["n11", "n12"]), script: "a \\\nb\n".to_owned() },
+        Step::Copy { from: "n11:/a".to_owned(), to: "n12:/b".to_owned() },
+        Step::Let { word: "ID".to_owned(), on: "n12".to_owned(), script: "id".to_owned() },
+    ];
+    assert_eq!(steps(text).expect("all are run"), expected);
+    assert_eq!(steps("text\n```sh\nls\n```\n"), Err(2));
+}

@@ -1,0 +1,10 @@
+//! Tests that need root, outside software or more than ten seconds. Only the full tier runs them.
+
+mod crash;
+mod devices;
+mod failover;
+mod faults;
+pub(crate) mod incidents;
+mod manual;
+mod planted_faults;
+mod systemd;

@@ -1,0 +1,106 @@
+//! Random acts on devices never take two voters of three down.
+//!
+//! State, admission, the job functions and the executor's decisions are the daemon's own. There is
+//! one State and no raft. `master` and `world` stand in for the daemon's drivers, `member` for the
+//! agents and probes, `machine` for the hardware, and `callers` for the people. `ledger` has the
+//! invariants.
+
+mod callers;
+mod clock;
+mod command_digest;
+mod ledger;
+mod machine;
+mod master;
+mod member;
+mod setup;
+mod site;
+mod world;
+
+use ledger::Counts;
+use site::{Plant, Sim};
+use std::time::{Duration, Instant};
+
+/// What must have happened, so that a run cannot pass by declining everything.
+const COVERED: &[&str] = &[
+    "cycle died",
+    "declined: acts on it already",
+    "declined: held by",
+    "declined: in use",
+    "declined: no majority",
+    "declined: run device_set",
+    "drain taken back",
+    "dry run",
+    "ended cancelled",
+    "ended failed",
+    "ended timeout",
+    "handed over",
+    "ok by cycle",
+    "ok by outlet",
+    "ok by reset",
+    "ok by ssh",
+    "ok device_power",
+    "ok device_run",
+    "ok on a voter",
+    "part",
+    "permit used up",
+    "request expired",
+    "run again after a request",
+    "voter went down",
+];
+/// Acts that cover all of that, however slow the test's machine is.
+const ACTS_MIN: u64 = 1000;
+
+/// Plays one seed. The error is the first broken invariant, with what led to it.
+fn play(seed: u64, plant: Option<Plant>) -> Result<Counts, String> {
+    let sim = Sim::new(setup::state(), seed, plant);
+    sim.run(callers::work(sim.clone()));
+    let ledger = std::mem::take(&mut sim.site().ledger);
+    ledger.close().map_err(|story| format!("{story}\nTIEBEAM_ACTS_SEED={seed} repeats this"))
+}
+
+fn play_until(is_enough: impl Fn(u64) -> bool) {
+    let first = std::env::var("TIEBEAM_ACTS_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let mut all = Counts::new();
+    for seed in first.. {
+        for (what, count) in play(seed, None).unwrap_or_else(|story| panic!("{story}")) {
+            *all.entry(what).or_default() += count;
+        }
+        if is_enough(all["act"]) {
+            break;
+        }
+    }
+    all.iter().for_each(|(what, count)| println!("{count:>8} {what}"));
+    let missed = Vec::from_iter(COVERED.iter().filter(|what| !all.contains_key(**what)));
+    assert!(missed.is_empty(), "this never happened: {missed:?}");
+    assert!(all["act with a request"] * 4 > all["act"], "too many acts were declined");
+}
+
+#[test]
+fn random_acts_keep_the_majority() {
+    let began = Instant::now();
+    play_until(|acts| acts >= ACTS_MIN && began.elapsed() > Duration::from_secs(5));
+}
+
+#[test]
+#[ignore = "takes minutes without --release"]
+fn a_hundred_thousand_acts_keep_the_majority() {
+    play_until(|acts| acts >= 100_000);
+}
+
+#[test]
+fn planted_faults_are_found() {
+    for (plant, found) in [
+        (Plant::AllOnline, "two voters are down"),
+        (Plant::NewBootIds, "ok without a restart"),
+        (Plant::NoJournal, "arrives twice"),
+        (Plant::NoUndrain, "leaves its drain"),
+    ] {
+        let mut stories = (0..100).filter_map(|seed| play(seed, Some(plant)).err());
+        assert!(stories.any(|story| story.contains(found)), "{plant:?} is not found");
+    }
+}
+
+#[test]
+fn a_seed_repeats_its_run() {
+    assert_eq!(play(7, None), play(7, None));
+}
