@@ -2,8 +2,8 @@
 //!
 //! Reads the workspace's own files and nothing else. What rustc and clippy can hold (missing docs,
 //! unsafe code, banned functions) is left to them. An offender against a size limit stands in
-//! `tests/checks/tidy-offenders.txt` with its size; an entry may only shrink, and goes when it is under
-//! the limit, so the list gets shorter or stays as it is.
+//! `tests/checks/tidy-offenders.txt` with its size; an entry may only shrink, and goes when it is
+//! under the limit, so the list gets shorter or stays as it is.
 
 mod folders;
 mod offenders;
@@ -23,7 +23,7 @@ const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 
 /// What each crate may import of the workspace. A crate without a row fails.
-const IMPORTS: [(&str, &[&str]); 14] = [
+const IMPORTS: [(&str, &[&str]); 15] = [
     ("tiebeam-proto", &[]),
     ("tiebeam-schema", &[]),
     ("tiebeam-core", &["tiebeam-proto", "tiebeam-schema"]),
@@ -51,6 +51,7 @@ const IMPORTS: [(&str, &[&str]); 14] = [
         ],
     ),
     ("tiebeam", &["tiebeam-proto"]),
+    (TEST_KIT, &[]),
     (
         "tiebeam-tests",
         &[
@@ -64,6 +65,7 @@ const IMPORTS: [(&str, &[&str]); 14] = [
             "tiebeamd-store",
             "tiebeamd",
             "tiebeam",
+            TEST_KIT,
         ],
     ),
 ];
@@ -71,6 +73,9 @@ const IMPORTS: [(&str, &[&str]); 14] = [
 /// What a crate's tests may import beyond that: what the daemon writes is checked by the code that
 /// users check it with.
 const TEST_IMPORTS: [(&str, &[&str]); 1] = [("tiebeamd-store", &["tiebeam"])];
+
+/// Every crate may have this one as a dev-dependency. Only the suites may depend on it otherwise.
+const TEST_KIT: &str = "tiebeam-testkit";
 
 /// Crates that do no I/O, and what would let them.
 const PURE: [&str; 6] = [
@@ -240,7 +245,7 @@ fn wrong_imports(manifest: &Manifest, allowed: &[&str]) -> Vec<String> {
     let by_tests_allowed = row.map_or(&[][..], |(_, more)| more);
     let not = |list: &[&str], name: &String| !list.contains(&name.as_str());
     let upwards = depends.iter().filter(ours).filter(|name| not(allowed, name));
-    let upwards_by_tests = by_tests.iter().filter(ours);
+    let upwards_by_tests = by_tests.iter().filter(ours).filter(|name| name.as_str() != TEST_KIT);
     let upwards_by_tests =
         upwards_by_tests.filter(|name| not(allowed, name) && not(by_tests_allowed, name));
     upwards

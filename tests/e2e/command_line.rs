@@ -1,12 +1,12 @@
 //! `tiebeam` and `confd_client` as people type them, and their exit statuses.
 
-use super::draining::{eventually, may_sleep};
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::Command;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::program::command;
-use tiebeam_tests::{Ended, Options, TestNode, client_program, run};
+use tiebeam_tests::{Ended, Options, TestNode, client_program, may_sleep, run};
 
 /// A shell in which the node is the target.
 pub struct Shell<'a> {

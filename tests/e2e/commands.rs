@@ -7,10 +7,11 @@ pub mod process_tree;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Uid, User};
-use process_tree::{FAMILY, FAMILY_SIZE, Mark, eventually};
+use process_tree::{FAMILY, FAMILY_SIZE, Mark};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::{Options, TestNode};
 
 /// Commands that are begun side by side.

@@ -1,42 +1,14 @@
 //! A request that was read is answered: SIGTERM while calls wait.
 
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::program::command;
-use tiebeam_tests::{Options, TestNode, need, run};
-
-/// Options under which `command_run` may sleep.
-pub fn may_sleep() -> Options {
-    Options::default()
-        .set("exec.enabled", "true")
-        .set("exec.allow", "/bin/sleep,/bin/cat")
-        .set("exec.users", "nobody,root")
-}
-
-/// Asks until `holds` gives something.
-#[track_caller]
-pub fn eventually<T>(what: &str, mut holds: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + Duration::from_secs(60);
-    while Instant::now() < until {
-        if let Some(found) = holds() {
-            return found;
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    panic!("this never came true: {what}");
-}
+use tiebeam_tests::{TestNode, gauge, may_sleep, need, run};
 
 /// The records of `command_run` that the node knows.
 fn sleeps(node: &TestNode) -> Vec<Value> {
     let page = node.call(&node.admin(), "job_history", json!([{"name": "command_run"}]));
     page.expect("a page")["records"].as_array().expect("records").clone()
-}
-
-/// A gauge of `/metrics`.
-pub fn gauge(node: &TestNode, name: &str) -> u64 {
-    let text = node.get(&node.admin(), "/metrics").text();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in\n{text}"))
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Events by long polls: those that are about no entry of a job.
 
-use super::draining::eventually;
 use serde_json::{Value, json};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Options, TestNode};
 

@@ -4,11 +4,11 @@
 
 mod changes;
 
-use super::draining::eventually;
 use crate::full::incidents::{Scene, Seed, id_of, options};
 use changes::{CHANGES, Folder};
 use serde_json::{Value, json};
 use std::path::Path;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{TestNode, client_program, need, run};

@@ -1,7 +1,7 @@
 //! How jobs end that only wait.
 
-use super::draining::eventually;
 use serde_json::json;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::{Options, TestNode};
 
 #[test]

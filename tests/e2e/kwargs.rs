@@ -1,9 +1,9 @@
 //! What a call may say beside the job's parameters, and what it may not.
 
-use super::draining::{eventually, may_sleep};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_tests::{Options, TestNode};
+use tiebeam_testkit::eventually;
+use tiebeam_tests::{Options, TestNode, may_sleep};
 
 fn start(node: &TestNode, job: &str, kwargs: Value) -> Result<Value, Value> {
     node.call(&node.admin(), "job_start", json!([job, kwargs]))

@@ -1,12 +1,12 @@
 //! The offline commands on clusters of real processes: digests that agree, a quorum that is lost
 //! for good, a backup under load and its restore into three new nodes.
 
-use super::draining::eventually;
 use super::evidence::verify;
 use crate::full::incidents::{happened, id_of};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tiebeam_testkit::{StopOnDrop, eventually};
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::program::tiebeamd_command;
@@ -136,6 +136,7 @@ fn a_backup_under_load_is_restored_into_three_new_nodes() {
     let file = node.folder.join("backup.tar");
     let stop = AtomicBool::new(false);
     let newest = std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&stop);
         let writer = scope.spawn(|| {
             let mut newest = 0;
             while !stop.load(Ordering::Relaxed) {

@@ -1,11 +1,11 @@
 //! Records of reads: kept for a while, then unknown on the wire, gone from the disk, and still
 //! links of the chain.
 
-use super::draining::eventually;
-use super::retention::{gauge, noise};
+use super::retention::noise;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use tiebeam_tests::{Options, TestNode, client_program, run};
+use tiebeam_testkit::eventually;
+use tiebeam_tests::{Options, TestNode, client_program, gauge, run};
 
 /// Different values, so that records of reading them do not compress together.
 const VALUES: u64 = 12;

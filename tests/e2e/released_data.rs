@@ -11,7 +11,6 @@
 //!
 //! and never changes an old one. The keys in it belong to nobody.
 
-use super::draining::eventually;
 use super::evidence::verify;
 use crate::full::incidents::{Scene, Seed, happened, id_of, name, options, told};
 use serde_json::{Value, json};
@@ -20,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tiebeam_core::state::FEATURE_LEVEL;
 use tiebeam_proto::chain;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::program::tiebeamd_command;

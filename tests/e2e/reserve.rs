@@ -1,12 +1,11 @@
 //! The reserve: a disk that fills up, to its end, and has room again.
 
-use super::draining::eventually;
-use super::retention::gauge;
 use serde_json::{Value, json};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tiebeam_tests::{Options, TestNode, need, node, run};
+use tiebeam_testkit::eventually;
+use tiebeam_tests::{Options, TestNode, gauge, need, node, run};
 
 const MIB: u64 = 1 << 20;
 

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 use std::sync::Mutex;
+use std::time::Instant;
+use tiebeam_testkit::{PATIENCE, eventually};
 use tiebeam_tests::{Login, Options, TestNode, Wire, run};
 
 /// Every job that was acknowledged: its id and its result object.
@@ -11,7 +13,10 @@ type Acknowledged = Mutex<Vec<(String, Value)>>;
 fn write_until_the_crash(node: &TestNode, writer: usize, acknowledged: &Acknowledged) {
     // Who comes late finds it gone already.
     let Ok(mut wire) = Wire::tls(node.address, &node.ca_file, None) else { return };
+    let begun = Instant::now();
     for value in 0.. {
+        // The test waits up to `PATIENCE` before it kills the node.
+        assert!(begun.elapsed() < 2 * PATIENCE, "the node is never killed");
         let params = json!({"path": format!("app/w{writer}"), "value": value});
         let body = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec",
                           "params": ["config_set", {"params": params}]});
@@ -34,7 +39,7 @@ fn what_was_acknowledged_is_there_after_a_crash() {
             let (node, acknowledged) = (&node, &acknowledged);
             scope.spawn(move || write_until_the_crash(node, writer, acknowledged));
         }
-        super::draining::eventually("some are acknowledged", || {
+        eventually("some are acknowledged", || {
             (acknowledged.lock().expect("a lock").len() >= 100).then_some(())
         });
         node.signal(nix::sys::signal::Signal::SIGKILL);
@@ -73,7 +78,7 @@ fn the_published_file_is_the_newest_revision_after_a_crash() {
     // The crash may have come before the first one was published.
     let file = node.data.join("config/cluster.yaml");
     let published = || std::fs::read_to_string(&file).unwrap_or_default();
-    let head = super::draining::eventually("revision 11 is published", || {
+    let head = eventually("revision 11 is published", || {
         let head: Vec<String> = published().lines().take(6).map(str::to_owned).collect();
         head.contains(&"# revision: 11".to_owned()).then_some(head)
     });

@@ -1,9 +1,9 @@
 //! What a node keeps of the past: all revisions, over full trees, and a history within its bound.
 
-use super::draining::eventually;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_tests::{Options, TestNode};
+use tiebeam_testkit::eventually;
+use tiebeam_tests::{Options, TestNode, gauge};
 
 /// Sets values in batches of calls until a revision is reached; gives what each revision wrote.
 fn write_until(node: &TestNode, revision: u64) -> BTreeMap<u64, (String, u64)> {
@@ -62,13 +62,6 @@ fn any_old_revision_is_read_over_a_full_tree() {
     assert_eq!(node.exec("history_verify", json!({}))["result_code"], 0);
     assert_eq!(node.terminate(), 0);
     assert!(node.check().ok().contains("the chain is unbroken"));
-}
-
-/// A number of `/metrics`.
-pub fn gauge(node: &TestNode, name: &str) -> u64 {
-    let text = node.get(&node.admin(), "/metrics").text();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in\n{text}"))
 }
 
 /// 60 KB that do not compress to much less.

@@ -1,8 +1,8 @@
 //! The node's own settings while it runs: what SIGHUP changes.
 
-use super::draining::eventually;
 use nix::sys::signal::Signal;
 use serde_json::json;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::{Options, TestNode, node};
 
 #[test]

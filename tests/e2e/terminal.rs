@@ -1,12 +1,12 @@
 //! What a person sees: the programs on a pseudo terminal.
 
 use super::command_line::Shell;
-use super::draining::{eventually, may_sleep};
 use serde_json::json;
 use std::io::Write;
 use std::time::Duration;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::program::command;
-use tiebeam_tests::{Ended, TestNode, client_program, need, run};
+use tiebeam_tests::{Ended, TestNode, client_program, may_sleep, need, run};
 
 /// Runs a program on a pseudo terminal of so many columns and prints the bytes that it sent there.
 /// A question is answered with yes, after the call in `MEANWHILE` was made; Ctrl-C is typed when

@@ -5,10 +5,11 @@
 
 pub mod machine;
 
-use crate::e2e::commands::process_tree::{FAMILY, FAMILY_SIZE, Mark, eventually};
+use crate::e2e::commands::process_tree::{FAMILY, FAMILY_SIZE, Mark};
 use machine::{DATA, Machine, PASSWORD};
 use serde_json::{Value, json};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::net::Net;
 use tiebeam_tests::prerequisites::not_run;
 

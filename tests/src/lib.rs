@@ -19,7 +19,7 @@ pub mod tls;
 pub mod transcript;
 pub mod wire;
 
-pub use node::{Options, TestNode};
+pub use node::{Options, TestNode, gauge, may_sleep};
 pub use prerequisites::need;
-pub use program::{Ended, client_program, run, tiebeamd_program};
+pub use program::{Ended, client_program, run, run_within, tiebeamd_program};
 pub use wire::{Login, Reply, Wire};

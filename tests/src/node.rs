@@ -60,6 +60,24 @@ impl Options {
     }
 }
 
+/// Options under which `command_run` may start `/bin/sleep` and `/bin/cat`.
+pub fn may_sleep() -> Options {
+    Options::default()
+        .set("exec.enabled", "true")
+        .set("exec.allow", "/bin/sleep,/bin/cat")
+        .set("exec.users", "nobody,root")
+}
+
+/// Reads a gauge or counter from the node's `/metrics`.
+///
+/// # Panics
+/// The node has no such metric.
+pub fn gauge(node: &TestNode, name: &str) -> u64 {
+    let text = node.get(&node.admin(), "/metrics").text();
+    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in\n{text}"))
+}
+
 /// A node of its own cluster.
 pub struct TestNode {
     /// `https://ADDRESS:PORT`, without a path.

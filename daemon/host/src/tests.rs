@@ -17,6 +17,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
+use tiebeam_testkit::eventually_async;
 use zeroize::Zeroizing;
 
 mod restart;
@@ -98,13 +99,11 @@ async fn run(host: &Host, start: CommandStart) -> CommandEnd {
 
 /// Waits until a file has a line, and returns its words as process ids.
 async fn pids(path: &Path) -> Vec<i32> {
-    loop {
-        let text = fs::read_to_string(path).unwrap_or_default();
-        if text.ends_with('\n') {
-            return text.split_whitespace().map(|word| word.parse().unwrap()).collect();
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let text = eventually_async("a line of process ids", async || {
+        fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
+    })
+    .await;
+    text.split_whitespace().map(|word| word.parse().unwrap()).collect()
 }
 
 fn runs(pid: i32) -> bool {
@@ -267,15 +266,13 @@ async fn a_command_ends_although_somebody_else_goes_on_printing() {
     let mut start = shell("pipe", &script);
     start.spec.output_bytes_max = 1000;
     host.start(start).await.unwrap();
-    let mut pipe = loop {
+    let mut pipe = eventually_async("the program's output can be opened", async || {
         // Until it is the program, its last stage is closed to others.
         let program = data.place("pipe").read().unwrap().program.unwrap_or_default();
         let printed = format!("/proc/{program}/fd/1");
-        match fs::OpenOptions::new().write(true).open(printed) {
-            Ok(pipe) => break pipe,
-            Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
-        }
-    };
+        fs::OpenOptions::new().write(true).open(printed).ok()
+    })
+    .await;
     let printing = std::thread::spawn(move || while pipe.write_all(&[b'x'; 64 << 10]).is_ok() {});
     fs::write(&gate, "").unwrap();
     let end = tokio::time::timeout(Duration::from_secs(30), host.wait(JOB, "pipe")).await;
@@ -327,9 +324,10 @@ async fn a_stop_ends_the_whole_tree_and_a_later_one_changes_nothing() {
     assert_eq!(host.wait(JOB, "stopped").await.unwrap(), end);
     let polite = shell("polite", "trap 'echo bye; exit 0' TERM; echo up; sleep 1000 & wait");
     host.start(polite).await.unwrap();
-    while host.tail(JOB, "polite", 0).await.unwrap().bytes.is_empty() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    eventually_async("the command prints", async || {
+        !host.tail(JOB, "polite", 0).await.unwrap().bytes.is_empty()
+    })
+    .await;
     host.stop(JOB, "polite").await.unwrap();
     let end = host.wait(JOB, "polite").await.unwrap();
     assert_eq!((end.result, end.status), (CommandResult::Cancelled, Some(0)));

@@ -2,6 +2,7 @@
 
 use super::*;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tiebeam_testkit::PATIENCE as LOGIN_LIMIT;
 use zeroize::Zeroizing;
 
 const CRYPT: &str = "$5$saltstring$9QqUIsp6bPD8uX5rHa8zB21q7JTr9i41vD3jA8fwv68";
@@ -77,11 +78,14 @@ fn basic(user: &str, password: &str) -> Credentials {
 
 /// Why a login is refused, once it was verified: on a loaded machine it may find no room first.
 async fn denied(door: &Authenticator, user: &str, password: &str, source: &str) -> Option<Denied> {
+    // Not `eventually_async`: callers spawn this, and `AsyncFnMut` promises no `Send` future.
+    let begun = std::time::Instant::now();
     loop {
         let denied = door.login(basic(user, password), source).await.err();
         if denied != Some(Denied::Busy) {
             return denied;
         }
+        assert!(begun.elapsed() < LOGIN_LIMIT, "a login is verified: not within {LOGIN_LIMIT:?}");
         tokio::task::yield_now().await;
     }
 }

@@ -309,6 +309,7 @@ mod tests {
     use tiebeam_core::effect::What;
     use tiebeam_core::job::Job;
     use tiebeam_proto::Stage;
+    use tiebeam_testkit::eventually_async;
 
     fn event(index: u64, number: u32) -> Event {
         let what =
@@ -346,13 +347,10 @@ mod tests {
             let board = board.clone();
             async move { board.job_archived(7).await }
         });
-        while lock(&board.job_waiters).is_empty() {
-            tokio::task::yield_now().await;
-        }
+        eventually_async("the task waits", async || !lock(&board.job_waiters).is_empty()).await;
         board.tell_job_ends(&[7]);
-        while lock(&board.job_waiters).is_empty() {
-            tokio::task::yield_now().await;
-        }
+        eventually_async("the task waits again", async || !lock(&board.job_waiters).is_empty())
+            .await;
         assert!(!waits.is_finished(), "its end is not yet its place in the chain");
         state.jobs.remove(&7);
         board.show(state);

@@ -1,11 +1,12 @@
 //! Commands on three nodes while daemons die: each ends once, and its result is there.
 
-use super::{eventually, follower};
+use super::follower;
 use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::Options;
 use tiebeam_tests::cluster::TestCluster;
 

@@ -1,9 +1,10 @@
 //! A node that was away for so long that the others' logs do not reach back: it gets a snapshot,
 //! and the history from its peers.
 
-use super::{eventually, follower};
+use super::follower;
 use serde_json::{Value, json};
 use std::thread;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::{Options, TestNode};

@@ -1,13 +1,13 @@
 //! `rpc.on_follower: forward` and the unix socket of a node that is not the master.
 
-use super::{eventually, follower, request};
-use crate::e2e::draining::{gauge, may_sleep};
+use super::{follower, request};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::prerequisites::{self, need};
 use tiebeam_tests::program::command;
-use tiebeam_tests::{Login, Options, Wire, run};
+use tiebeam_tests::{Login, Options, Wire, gauge, may_sleep, run};
 
 fn forwarding() -> Options {
     Options::default().set("rpc.on_follower", "forward")

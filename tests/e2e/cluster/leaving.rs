@@ -4,8 +4,8 @@
 //! Silence alone makes a node `offline` here only after 50 seconds, and changes wait two seconds
 //! for one that lags: `offline` in a record can come from nothing but the node's own word.
 
-use super::eventually;
 use serde_json::{Value, json};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::Options;
 use tiebeam_tests::cluster::TestCluster;
 

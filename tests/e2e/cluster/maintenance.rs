@@ -1,9 +1,10 @@
 //! Jobs by which an operator takes a node out and puts it back, and looks into all of them.
 
-use super::{commands, eventually, follower};
+use super::{commands, follower};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::Login;
 use tiebeam_tests::cluster::TestCluster;
 

@@ -1,8 +1,9 @@
 //! Members come and go: growth, shrinking, a swap, and a node that was removed.
 
-use super::eventually;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use std::time::Instant;
+use tiebeam_testkit::{PATIENCE, eventually};
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::{Login, Options, TestNode};
@@ -96,7 +97,11 @@ fn removals_go_on_under_the_next_master() {
         let started = cluster.call(&cluster.admin(), "job_start", json!(["node_remove", kwargs]));
         let whole = started.expect("a job").as_str().expect("an id").to_owned();
         // So many of its parts have begun when everybody but the master stands still.
-        while jobs_of(&cluster, &whole).len() < round && !has_ended(&cluster, &whole) {}
+        // A pause between polls could miss that moment.
+        let begun = Instant::now();
+        while jobs_of(&cluster, &whole).len() < round && !has_ended(&cluster, &whole) {
+            assert!(begun.elapsed() < PATIENCE, "{round} child jobs: not within {PATIENCE:?}");
+        }
         let others: Vec<usize> = (0..cluster.nodes.len()).filter(staying).collect();
         others.iter().for_each(|at| cluster.nodes[*at].signal(Signal::SIGSTOP));
         cluster.nodes[master].kill9();

@@ -17,12 +17,8 @@ mod rotation;
 mod upgrade;
 
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Login, Reply, TestNode};
-
-/// How long something may take to come true: far above what it needs on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A POST on a connection of its own.
 #[track_caller]
@@ -39,17 +35,4 @@ fn request(method: &str, params: Value) -> Value {
 /// The place of a node that is not the master.
 fn follower(cluster: &TestCluster) -> usize {
     (cluster.master() + 1) % cluster.nodes.len()
-}
-
-/// Waits until something is there.
-#[track_caller]
-fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < until, "{what}: not within {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }

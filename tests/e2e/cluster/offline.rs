@@ -2,10 +2,11 @@
 //! than for a command that runs.
 
 use super::commands::{marked, marks, start};
-use super::{eventually, follower};
+use super::follower;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Instant;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 
 /// A command on all nodes that leaves a mark and lives for so long, with five seconds to spare.

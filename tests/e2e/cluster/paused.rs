@@ -1,6 +1,6 @@
 //! A node that stands still holds nobody up: it is named, and catches up.
 
-use super::{eventually, follower, post, request};
+use super::{follower, post, request};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::ops::Range;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tiebeam_proto::limits::BATCH_MAX;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::{Options, TestNode};

@@ -1,7 +1,8 @@
 //! Where calls go: redirected, forwarded, or answered by who is certainly the master.
 
-use super::{eventually, follower, post, request};
+use super::{follower, post, request};
 use serde_json::{Value, json};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Login, Options, Reply, TestNode};
 

@@ -1,8 +1,8 @@
 //! Node certificates renew themselves, also when they have expired meanwhile.
 
-use super::eventually;
 use serde_json::json;
 use std::fs::read_to_string;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Options, TestNode};
 use tiebeamd::home::ca::{self, Authority};

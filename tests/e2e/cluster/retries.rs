@@ -1,7 +1,7 @@
 //! A call that is sent again: with a `request_id` it is the first call, on whichever master.
 
-use super::eventually;
 use serde_json::{Value, json};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::Options;
 use tiebeam_tests::cluster::TestCluster;
 

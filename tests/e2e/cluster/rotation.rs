@@ -1,9 +1,10 @@
 //! A new cluster key after a node was removed.
 
-use super::{eventually, post, request};
+use super::{post, request};
 use serde_json::{Value, json};
 use std::path::Path;
 use tiebeam_core::Path as At;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::program::tiebeamd_command;

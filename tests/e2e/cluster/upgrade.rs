@@ -1,10 +1,11 @@
 //! A rolling upgrade: three nodes of one version become three of the next, one by one.
 
-use super::{eventually, post, request};
+use super::{post, request};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 use tiebeam_core::state::FEATURE_LEVEL;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::program::{command_of, next_program};

@@ -1,7 +1,7 @@
 //! A program with a family that is hard to get rid of, and the look at who of it still lives.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use tiebeam_testkit::eventually;
 
 /// Says `ready` and waits, with children that left its session: one that takes no notice of
 /// SIGTERM, and one whose parent has gone. Six processes.
@@ -12,8 +12,6 @@ pub const FAMILY_SIZE: usize = 6;
 
 /// The variable by which the processes of one command are known: children inherit it.
 const MARK: &str = "TIEBEAM_TEST_MARK";
-/// How long something may take to come true: far above what it needs on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Counts the marks of this process.
 static COUNT: AtomicU32 = AtomicU32::new(0);
@@ -52,17 +50,4 @@ impl Mark {
             (self.processes().len() == count).then_some(())
         });
     }
-}
-
-/// Asks until `holds` gives something.
-#[track_caller]
-pub fn eventually<T>(what: &str, mut holds: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
-    while Instant::now() < until {
-        if let Some(found) = holds() {
-            return found;
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    panic!("this never came true: {what}");
 }

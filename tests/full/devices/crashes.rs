@@ -5,11 +5,12 @@ use super::acting::{about, begin, begin_reboot, halt, is_unlocked, wait_until_mi
 use super::lab::redfish_state::{SYSTEM, UPDATE};
 use super::lab::stepped_machine::Puppet;
 use super::lab::{Lab, Reach, sshd};
-use super::{eventually, has, set};
+use super::{has, set};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use std::time::Duration;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::node::read;
 use tiebeam_tests::program::command;

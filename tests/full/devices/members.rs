@@ -3,9 +3,10 @@
 use super::acting::{begin, halt, is_unlocked};
 use super::lab::stepped_machine::Puppet;
 use super::lab::{Lab, sshd};
-use super::{eventually, has, mentions, set};
+use super::{has, mentions, set};
 use serde_json::json;
 use std::time::Duration;
+use tiebeam_testkit::eventually;
 
 /// Time in which a job that did not wait for a member would go on to the next.
 const TEMPTATION: Duration = Duration::from_secs(3);

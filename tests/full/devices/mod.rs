@@ -25,7 +25,6 @@ mod table;
 mod trust;
 mod upgrade;
 
-use crate::e2e::draining::eventually;
 use serde_json::{Value, json};
 use tiebeam_tests::TestNode;
 

@@ -4,8 +4,9 @@ use super::acting::{about, begin_reboot, is_unlocked, worked};
 use super::lab::pdu::{self, Pdus};
 use super::lab::stepped_machine::Puppet;
 use super::lab::{Lab, PASSWORD, sshd, store_credential};
-use super::{eventually, has, mentions, set};
+use super::{has, mentions, set};
 use serde_json::json;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::node::read;
 

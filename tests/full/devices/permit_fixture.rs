@@ -4,8 +4,9 @@
 
 use super::lab::redfish::Redfish;
 use super::lab::{Lab, PASSWORD, store_credential, with_bmc};
-use super::{eventually, set, trust};
+use super::{set, trust};
 use serde_json::{Value, json};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::node::read;
 use tiebeam_tests::{Login, TestNode};

@@ -1,12 +1,13 @@
 //! Permits: their holder sees, does and counts only what they name, and only while they last.
 
 use super::permit_fixture::{FORBIDDEN, HIDDEN, School, ends, is_forbidden, omits, task};
-use super::{Rows, eventually, has, mentions, set};
+use super::{Rows, has, mentions, set};
 use crate::e2e::command_line::Shell;
 use crate::e2e::security::protocols::{FORMS, Lines, Outcome};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::time::Duration;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::says_master;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Login, client_program, run};

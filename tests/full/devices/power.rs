@@ -7,8 +7,9 @@ use super::lab::redfish::Redfish;
 use super::lab::redfish_state::SYSTEM;
 use super::lab::sushy::{self, Sushy};
 use super::lab::{Lab, with_bmc};
-use super::{Rows, begin_off, eventually, has, mentions, set, switch, trust};
+use super::{Rows, begin_off, has, mentions, set, switch, trust};
 use serde_json::{Value, json};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::TestNode;
 use tiebeam_tests::cluster::TestCluster;
 

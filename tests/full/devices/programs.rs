@@ -3,11 +3,12 @@
 use super::lab::sshd::{self, Sshd};
 use super::lab::{PASSWORD, host};
 use super::permit_fixture::{School, ends, omits, task};
-use super::{Rows, eventually, has, mentions, set, switch, trust};
+use super::{Rows, has, mentions, set, switch, trust};
 use crate::e2e::security::canaries::search::Haystack;
 use serde_json::{Value, json};
 use std::path::Path;
 use tiebeam_proto::{Kind, RpcError};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::node::read;
 
 /// Every way to act on these devices.

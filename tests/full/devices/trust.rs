@@ -5,10 +5,11 @@ use super::lab::redfish::Redfish;
 use super::lab::redfish_state::Fault;
 use super::lab::sshd::{self, Sshd};
 use super::lab::{Lab, PASSWORD, USER, bmc, host, store_credential, with_bmc};
-use super::{Rows, begin_off, eventually, has, mentions, set, switch, trust};
+use super::{Rows, begin_off, has, mentions, set, switch, trust};
 use crate::e2e::security::canaries::search::{Haystack, processes_when_started};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::json;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::TestNode;
 
 #[track_caller]

@@ -12,12 +12,13 @@
 use super::lab::redfish::Redfish;
 use super::lab::redfish_state::SYSTEM;
 use super::lab::{Lab, PASSWORD, store_credential, with_bmc};
-use super::{begin_off, eventually, has, set, switch, trust};
+use super::{begin_off, has, set, switch, trust};
 use crate::e2e::released_data::{pack, recorded_node};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::json;
 use std::path::PathBuf;
 use tiebeam_core::state::FEATURE_LEVEL;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::node::read;
 use tiebeam_tests::program::command_of;

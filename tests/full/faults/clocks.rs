@@ -1,10 +1,11 @@
 //! A clock that is ten years off, and a published file that somebody has edited.
 
-use super::{GROUP, Site, eventually, eventually_within, health, metric, tells};
+use super::{GROUP, Site, health, metric, tells};
 use crate::full::incidents::happened;
 use serde_json::json;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use tiebeam_testkit::{eventually, eventually_within};
 use tiebeam_tests::{Options, TestNode, need, node};
 
 /// Where Debian has libfaketime.

@@ -1,8 +1,9 @@
 //! What is damaged on one node of three: it says so and takes no part, the others go on, and it
 //! comes back as a new member with an empty folder.
 
-use super::{Site, eventually};
+use super::Site;
 use serde_json::{Value, json};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::crash::damage::CASES;
 use tiebeam_tests::{Login, Options, TestNode, Wire};
 

@@ -1,12 +1,13 @@
 //! Disks that fail, are slow, or are full, under one node of three.
 
 use super::load::Load;
-use super::{GROUP, PATIENCE, Site, eventually, eventually_within, health, metric, steady, tells};
+use super::{GROUP, Site, health, metric, steady, tells};
 use crate::e2e::reserve::{Small, leave};
 use crate::full::incidents::{lead, name, told};
 use serde_json::{Value, json};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::says_master;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, need, node};
@@ -264,7 +265,7 @@ fn a_follower_whose_disk_fills_up_tells_and_the_others_go_on() {
     }
     assert!(says_master(site.node(master)), "the master is the same");
     let node = &mut site.cluster.nodes[follower];
-    let ended = eventually_within(PATIENCE, "it stops acknowledging, and says why", || {
+    let ended = eventually("it stops acknowledging, and says why", || {
         let ended = node.ended();
         (ended.is_some() || tells(node, "reserve is given back")).then_some(ended)
     });

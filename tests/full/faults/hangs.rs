@@ -3,10 +3,11 @@
 
 use super::disks::{Injected, can_trace};
 use super::load::Load;
-use super::{Site, eventually, tells};
+use super::{Site, tells};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, run};
 

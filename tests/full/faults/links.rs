@@ -1,9 +1,10 @@
 //! Links between nodes that are cut, on one side or on both, that lose, and that flap.
 
 use super::load::Load;
-use super::{ANSWER, ELECTION, Site, ask, eventually, health, steady};
+use super::{ANSWER, ELECTION, Site, ask, health, steady};
 use serde_json::json;
 use std::time::{Duration, Instant};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::says_master;
 use tiebeam_tests::crash::Dice;
 use tiebeam_tests::{Login, Options, Wire};

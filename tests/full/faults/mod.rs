@@ -12,7 +12,8 @@ mod load;
 mod pauses;
 
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::{TestCluster, says_master};
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::net::Net;
@@ -20,8 +21,6 @@ use tiebeam_tests::{Login, Options, Reply, TestNode, Wire};
 
 /// The group of these tests in the list of what did not run.
 const GROUP: &str = "faults";
-/// How long something may take to come true: far above what it needs on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(45);
 /// How long a node that may be cut off gets for an answer.
 const ANSWER: Duration = Duration::from_secs(15);
 /// The election timeout of the nodes: the default of `raft.tick_ms` and `raft.election_ticks`.
@@ -145,22 +144,4 @@ fn metric(node: &TestNode, name: &str) -> Option<u64> {
     let text = reply.text();
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
     line.parse().ok()
-}
-
-/// Waits until something is there.
-#[track_caller]
-fn eventually<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-    eventually_within(PATIENCE, what, look)
-}
-
-#[track_caller]
-fn eventually_within<T>(limit: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + limit;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < until, "{what}: not within {limit:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }

@@ -1,11 +1,12 @@
 //! A master that stands still for longer than an election takes, and wakes up as one.
 
-use super::{ANSWER, ELECTION, Site, ask, eventually};
+use super::{ANSWER, ELECTION, Site, ask};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use tiebeam_testkit::{StopOnDrop, eventually};
 use tiebeam_tests::{Options, TestNode, Wire};
 
 /// How long the master stands still, at least.
@@ -102,6 +103,7 @@ fn a_master_that_wakes_up_reads_nothing_stale() {
     let open = || Wire::tls_within(old.address, &old.ca_file, None, ANSWER).expect("a connection");
     let mut wires: Vec<Wire> = (0..WAITING).map(|_| open()).collect();
     let (ids, reads) = std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&stop);
         let counting = scope.spawn(|| count(&nodes, &counted, &stop));
         let watching: Vec<_> = nodes
             .iter()

@@ -1,8 +1,9 @@
 //! What happens to machines, and what people do to them.
 
-use super::{Seed, change, eventually, happened, name, options, three, told, wall_now};
+use super::{Seed, change, happened, name, options, three, told, wall_now};
 use crate::e2e::certificates::Authority;
 use serde_json::json;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::{TestNode, node};

@@ -1,9 +1,10 @@
 //! Why there is a new master, and what a member tells when there is none.
 
-use super::{Seed, Story, change, during_a_job, eventually, happened, lead, name, three, told};
+use super::{Seed, Story, change, during_a_job, happened, lead, name, three, told};
 use super::{fail_to_log_in, wall_now};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::failover::equal;
 use tiebeam_tests::{Login, TestNode, Wire};
 

@@ -10,11 +10,11 @@ mod logins;
 mod machines;
 mod masters;
 
-use crate::e2e::draining::eventually;
 use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tiebeam_proto::time::Time;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Login, Options, TestNode};
 use tiebeamd::home::clock::wall_now;

@@ -4,7 +4,6 @@
 //! container has a loopback of its own, so its node is reached by the unix socket in its tree, or
 //! from within. Nothing but the container's own processes is ever signalled.
 
-use crate::e2e::commands::process_tree::eventually;
 use nix::mount::{MsFlags, mount, umount};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -14,9 +13,10 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::net::Net;
 use tiebeam_tests::program::{command, profile_folder};
-use tiebeam_tests::{Ended, Login, Wire, run, tiebeamd_program};
+use tiebeam_tests::{Ended, Login, Wire, run, run_within, tiebeamd_program};
 
 /// The programs that it takes, each with the Debian package that has it.
 const PROGRAMS: [(&str, &str); 4] = [
@@ -382,7 +382,8 @@ pub fn prepare_host() -> Result<PathBuf, String> {
     let profile = profile_folder();
     let folder = profile.parent().unwrap_or(&profile).join("systemd");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("full/systemd/tree.sh");
-    let made = run(command("sh", &[script]).arg(&folder), "");
+    // The first run installs a whole system.
+    let made = run_within(Duration::from_secs(3600), command("sh", &[script]).arg(&folder), "");
     match made.code {
         0 => Ok(folder.join("tree")),
         _ => Err(format!("no tree can be made: {}", made.err.trim())),

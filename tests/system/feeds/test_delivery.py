@@ -157,7 +157,9 @@ def test_records_that_were_deleted_unsent_are_one_gap(make_cluster, receiver):
     def change():
         return cluster.exec("config_set", path="app/x", value=secrets.token_hex(30000)).job_id
 
+    until = time.monotonic() + 800
     while "below the floor are given up" not in cluster.nodes[0].log():
+        assert time.monotonic() < until, "no unsent record was deleted"
         change()
     # A master that goes on may still send what it had read before the cut.
     cluster.nodes[0].stop()

@@ -56,7 +56,7 @@ def wait_for(what, look, limit=PATIENCE, pause=0.1):
 
 def own_address():
     """A loopback address whose ports belong to this process until it ends."""
-    while True:
+    for _ in range(1000):
         host = f"127.{64 + secrets.randbelow(64)}.{secrets.randbelow(256)}"
         host += f".{1 + secrets.randbelow(254)}"
         claim = socket.socket(type=socket.SOCK_DGRAM)
@@ -67,6 +67,7 @@ def own_address():
             continue
         _claims.append(claim)
         return host
+    raise AssertionError("no free loopback address")
 
 
 def _environment(more):

@@ -2,6 +2,7 @@
 
 import functools
 import json
+import time
 import zlib
 
 from tiebeam import ResultCode
@@ -67,8 +68,10 @@ class Flash:
     def goes_on(self, looks):
         """Asserts that the job looks so many more times without an end."""
         goal = self.bmc.count["looks"] + looks
+        until = time.monotonic() + PATIENCE
         while self.bmc.count["looks"] < goal:
             assert not self.cluster.client.wait(self.job, 0.2), self.cluster.result(self.job)
+            assert time.monotonic() < until, f"{looks} more polls: not within {PATIENCE} s"
 
     def ends(self, word, writes, saying="", limit=PATIENCE):
         """Asserts how the job ends, and returns its output."""

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pty
+import select
 import shlex
 import subprocess
 import termios
@@ -44,7 +45,10 @@ class Shell:
         try:
             # A terminal ends with an error where a pipe ends with nothing.
             with contextlib.suppress(OSError):
-                while more := os.read(reading, 65536):
+                while True:
+                    assert select.select([reading], [], [], PATIENCE)[0], f"{line} hangs: {printed}"
+                    if not (more := os.read(reading, 65536)):
+                        break
                     printed += more
             assert process.wait(PATIENCE) == status, printed.decode()
         finally:

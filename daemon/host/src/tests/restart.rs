@@ -42,9 +42,10 @@ async fn a_shim_that_is_killed_leaves_doubt_and_no_processes() {
     let script = format!("echo half; setsid sleep 1000 & echo $$ $! > {}; wait", path.display());
     host.start(shell("doubt", &script)).await.unwrap();
     let family = pids(&path).await;
-    while host.tail(JOB, "doubt", 0).await.unwrap().bytes.is_empty() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    eventually_async("the command prints", async || {
+        !host.tail(JOB, "doubt", 0).await.unwrap().bytes.is_empty()
+    })
+    .await;
     data.shim_of("doubt").signal(Signal::KILL).unwrap();
     let end = host.wait(JOB, "doubt").await.unwrap();
     assert_eq!((end.result, end.status), (CommandResult::Indeterminate, None));

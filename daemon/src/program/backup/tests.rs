@@ -11,6 +11,7 @@ use tiebeam_core::state::SharedKey;
 use tiebeam_core::tree::sealed;
 use tiebeam_core::{Path as ConfigPath, State};
 use tiebeam_proto::time::Time;
+use tiebeam_testkit::eventually;
 use tiebeamd_store::durable::scratch::Folder;
 use tiebeamd_store::history::{HistoryThread, Start};
 
@@ -203,13 +204,11 @@ async fn a_backup_that_takes_its_time_keeps_no_daemon_from_starting() {
     let making =
         std::thread::spawn(move || backup(&wish).map(drop).map_err(|error| error.to_string()));
     let at_once = nix::fcntl::OFlag::O_NONBLOCK.bits();
-    let output = loop {
-        if let Ok(output) = OpenOptions::new().write(true).custom_flags(at_once).open(&slow) {
-            break output;
-        }
-        assert!(!making.is_finished(), "it does not get to the outputs");
-        std::thread::sleep(Duration::from_millis(5));
-    };
+    let output = eventually("the backup opens the output", || {
+        let output = OpenOptions::new().write(true).custom_flags(at_once).open(&slow).ok();
+        assert!(output.is_some() || !making.is_finished(), "it does not get to the outputs");
+        output
+    });
     drop(hygiene::take_folder(&data).unwrap());
     drop(output);
     making.join().unwrap().unwrap();

@@ -256,6 +256,7 @@ async fn bundle_of(
 mod tests {
     use super::*;
     use std::io::Read;
+    use tiebeam_testkit::eventually;
     use tiebeamd_store::durable::scratch::Folder;
 
     #[test]
@@ -345,7 +346,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_read_is_named_and_hides_no_older_record() {
-        use tiebeamd_store::history::fixture::{MORNING_US, Maker, wait_sealed};
+        use tiebeamd_store::history::fixture::{MORNING_US, Maker};
         use tiebeamd_store::history::{HistoryThread, Start};
         let data = Folder::new();
         let start = Start { segment_bytes: 1, ..Start::at(data.path(), None) };
@@ -356,7 +357,7 @@ mod tests {
         }
         // A bit flips in the middle, once that is sealed.
         let path = data.path().join("history/00000000000000000004.seg");
-        wait_sealed(&path);
+        eventually("the segment is sealed", || path.with_extension("idx").exists());
         thread.stop().expect("stopped");
         let mut bytes = std::fs::read(&path).expect("a segment");
         bytes[100] ^= 1;

@@ -244,6 +244,7 @@ mod tests {
     use std::sync::Mutex;
     use tiebeam_proto::chain::{Head, from_text};
     use tiebeam_proto::record::Archived;
+    use tiebeam_testkit::eventually_async;
     use tiebeamd_store::history::fixture::{Folder, Maker};
     use tiebeamd_store::history::{History, HistoryThread, Start};
 
@@ -293,9 +294,10 @@ mod tests {
             }
         };
         let filling = tokio::spawn(fill_gaps(thread.handle.clone(), fetch, stop.clone()));
-        while thread.history.gap_records() > 0 || !thread.history.gaps(1).is_empty() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        eventually_async("the gaps are filled", async || {
+            thread.history.gap_records() == 0 && thread.history.gaps(1).is_empty()
+        })
+        .await;
         stop.cancel();
         filling.await.unwrap();
         assert_eq!(thread.history.record(1).unwrap().as_ref(), records.first());

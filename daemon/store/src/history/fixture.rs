@@ -2,19 +2,11 @@
 
 pub use crate::durable::scratch::Folder;
 use serde_json::{Value, json};
-use std::path::Path;
 use std::sync::Arc;
 use tiebeam_proto::canonical;
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
-
-/// Waits until a segment of the history is sealed: its index is written behind.
-pub fn wait_sealed(segment: &Path) {
-    while !segment.with_extension("idx").exists() {
-        std::thread::sleep(std::time::Duration::from_millis(5));
-    }
-}
 
 /// Makes the records of a chain.
 pub struct Maker(pub Head);

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
+use tiebeam_testkit::eventually;
 
 /// Small segments, so that a few hundred records fill several.
 fn start(folder: &Folder, expected: Option<Head>) -> Start {
@@ -33,9 +34,7 @@ fn archive(thread: &HistoryThread, records: &[Archived]) {
 fn settle(thread: &HistoryThread) {
     let library = &thread.history.shared.library;
     let behind = || library.segments().iter().rev().skip(1).any(|s| s.sealed().is_none());
-    while behind() {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("the full segments are sealed", || !behind());
 }
 
 /// A history of several sealed segments and a growing one.
@@ -105,9 +104,7 @@ fn an_index_for_which_there_is_no_room_is_done_without_until_there_is() {
     std::fs::remove_file(&place).unwrap();
     records[20..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     thread.handle.sync_to(40).unwrap();
-    while out_of_use() {
-        std::thread::yield_now();
-    }
+    eventually("the index is in use again", || !out_of_use());
     all_here(&thread.history, &records);
     thread.stop().unwrap();
 }
@@ -121,9 +118,9 @@ fn a_segment_that_cannot_be_sealed_keeps_no_other_one_back() {
     std::fs::create_dir(&place).unwrap();
     archive(&thread, &records);
     let segments = || thread.history.shared.library.segments();
-    while segments().iter().skip(1).rev().skip(1).any(|segment| segment.sealed().is_none()) {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("the later segments are sealed", || {
+        segments().iter().skip(1).rev().skip(1).all(|segment| segment.sealed().is_some())
+    });
     assert!(segments()[0].sealed().is_none());
     all_here(&thread.history, &records);
     flip(&segment_files(&folder, "seg")[0], 100);
@@ -131,9 +128,7 @@ fn a_segment_that_cannot_be_sealed_keeps_no_other_one_back() {
     // It is given up with what lies below the floor, not kept with all that follows.
     let (floor, _) = thread.history.floor_for(thread.history.bytes() / 2).unwrap();
     thread.handle.drop_below(floor);
-    while thread.handle.metrics().dropped.load(Relaxed) == 0 {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("a segment is dropped", || thread.handle.metrics().dropped.load(Relaxed) > 0);
     all_here(&thread.history, &records[floor as usize - 1..]);
     thread.stop().unwrap();
     let thread = spawn(&folder);
@@ -216,9 +211,7 @@ fn a_record_is_found_from_the_moment_it_is_handed_over() {
         let row = thread.history.on_index(|index| index.scan(&from, &to, false, 1)).unwrap().pop();
         row.map_or(u64::MAX, |(key, _)| index::last_number(&key).unwrap())
     };
-    while oldest() < boundary {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("the hot index drops its old rows", || oldest() >= boundary);
     all_here(&thread.history, &records);
     assert!(thread.history.record(801).unwrap().is_none());
     assert!(

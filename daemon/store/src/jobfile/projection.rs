@@ -568,12 +568,13 @@ fn io_error(error: HistoryError) -> io::Error {
 mod tests {
     use super::super::lines;
     use super::*;
-    use crate::history::fixture::{Folder as Scratch, Maker, wait_sealed};
+    use crate::history::fixture::{Folder as Scratch, Maker};
     use crate::history::{self, HistoryThread};
     use std::os::unix::fs::PermissionsExt;
     use tiebeam::verify::verify_folder;
     use tiebeam_proto::record::ChainLink;
     use tiebeam_proto::{canonical, chain, jobfile};
+    use tiebeam_testkit::{eventually, eventually_within};
 
     fn limits(files: usize) -> Limits {
         Limits { files, ..Limits::default() }
@@ -597,9 +598,7 @@ mod tests {
             let late = metrics.lag.load(Relaxed) + metrics.lines_lag.load(Relaxed) > 0;
             metrics.seen.load(Relaxed) < newest || late
         };
-        while behind() {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually("the projection catches up", || !behind());
     }
 
     fn projection_folder(thread: &HistoryThread) -> PathBuf {
@@ -763,9 +762,9 @@ mod tests {
         settle(&projection, &thread);
         thread.handle.set_reads_below(201);
         // Two of three up to 200.
-        while projection.metrics.pruned.load(Relaxed) < 134 {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually("the files of reads are pruned", || {
+            projection.metrics.pruned.load(Relaxed) >= 134
+        });
         projection.stop();
         let folder = projection_folder(&thread);
         let report = verify_folder(&folder).unwrap();
@@ -788,9 +787,7 @@ mod tests {
         maker.jobs(1).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         thread.handle.prune_below(301);
         thread.handle.release_to(301);
-        while thread.handle.metrics().pruned.load(Relaxed) == 0 {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually("a segment is pruned", || thread.handle.metrics().pruned.load(Relaxed) > 0);
         let projection = spawn(&scratch, &thread, limits(1000));
         settle(&projection, &thread);
         projection.stop();
@@ -816,7 +813,7 @@ mod tests {
         let folder = projection_folder(&thread);
         // A bit flips in the first segment, once it is sealed.
         let path = scratch.path().join("history/00000000000000000001.seg");
-        wait_sealed(&path);
+        eventually("the segment is sealed", || path.with_extension("idx").exists());
         thread.stop().unwrap();
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[100] ^= 1;
@@ -827,9 +824,7 @@ mod tests {
         settle(&projection, &thread);
         thread.handle.set_reads_below(201);
         let day = folder.join("2026/11/20");
-        while day.join("11.200.yaml").exists() {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually("the file is pruned", || !day.join("11.200.yaml").exists());
         projection.stop();
         assert!(day.join("11.1.yaml").exists(), "nobody knows any more that it is a read");
         assert!(day.join("11.198.yaml").exists() && !day.join("11.199.yaml").exists());
@@ -951,9 +946,7 @@ mod tests {
         settle(&projection, &thread);
         thread.handle.skip_to(head(200)).unwrap();
         archive(&thread, 200..250);
-        while projection.metrics.lines_lag.load(Relaxed) < 200 {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually("the lag shows the gap", || projection.metrics.lines_lag.load(Relaxed) >= 200);
         projection.stop();
         thread.stop().unwrap();
         assert_eq!(verified(), (1, 50, 50));
@@ -1015,9 +1008,7 @@ mod tests {
         let there = || [20, 21, 22].map(|day| folder.join(format!("2026/11/{day}")).exists());
         assert_eq!(there(), [true; 3]);
         thread.handle.set_floor(150);
-        while there()[0] {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually("the oldest day is removed", || !there()[0]);
         projection.stop();
         assert_eq!(there(), [false, true, true], "some of the second day is kept");
         let report = verify_folder(&folder).unwrap();
@@ -1068,9 +1059,9 @@ mod tests {
         thread.handle.sync_to(20_000).unwrap();
         let projection = spawn(&scratch, &thread, Limits::default());
         let begun = Instant::now();
-        while projection.metrics.written.load(Relaxed) < 20_000 {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually_within(Duration::from_secs(600), "all files are written", || {
+            projection.metrics.written.load(Relaxed) >= 20_000
+        });
         println!("wrote {:.0} files/s", 20_000.0 / begun.elapsed().as_secs_f64());
         projection.stop();
         thread.stop().unwrap();

@@ -7,6 +7,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use tiebeam_testkit::StopOnDrop;
 use tiebeam_tests::raw_connection::Door;
 use tiebeam_tests::{Login, TestNode, Wire};
 
@@ -69,6 +70,7 @@ fn a_flood_is_served_within_bounds_and_gives_its_memory_back() {
     let before = resident_kib(pid);
     let (most, over) = (AtomicU64::new(before), AtomicBool::new(false));
     std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&over);
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
                 most.fetch_max(resident_kib(pid), Ordering::Relaxed);

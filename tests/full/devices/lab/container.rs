@@ -4,7 +4,7 @@
 //! and starts nothing else, so a boot is cheap.
 
 use super::ipmi::IpmiSim;
-use super::{GROUP, Lab, Reach, eventually, host, slurm, sshd};
+use super::{GROUP, Lab, Reach, host, slurm, sshd};
 use crate::full::systemd::machine::{Tree, leader_of, prepare_host, signal};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tiebeam_testkit::{PATIENCE, eventually};
 use tiebeam_tests::node::read;
 use tiebeam_tests::prerequisites::not_run;
 use tiebeam_tests::program::command;
@@ -175,7 +176,13 @@ impl Board {
     /// Kills PID 1, and with it all inside. The container would outlive a killed `systemd-nspawn`.
     fn cut(&mut self) {
         let Some(mut system) = self.system.take() else { return };
+        let begun = Instant::now();
         while matches!(system.try_wait(), Ok(None)) {
+            if begun.elapsed() > PATIENCE {
+                // `drop` calls this too, and a second panic would abort all tests.
+                assert!(std::thread::panicking(), "the container ends: not within {PATIENCE:?}");
+                return;
+            }
             leader_of(system.id()).into_iter().for_each(|pid| signal(pid, Signal::SIGKILL));
             std::thread::sleep(TICK);
         }

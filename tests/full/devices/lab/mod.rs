@@ -15,11 +15,11 @@ pub mod sshd;
 pub mod stepped_machine;
 pub mod sushy;
 
-use super::eventually;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::net::Net;
 use tiebeam_tests::node::own_place;

@@ -1,11 +1,12 @@
 //! A component's process, which ends with the test.
 
-use super::{Lab, eventually};
+use super::Lab;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::node::read;
 
 /// A running program. It is killed when it is dropped.

@@ -3,7 +3,7 @@
 //! This is its HTTPS; the answers come from its [`Firmware`].
 
 use super::redfish_state::{Fault, Firmware};
-use super::{Lab, bmc, eventually};
+use super::{Lab, bmc};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Either, Full};
@@ -19,6 +19,7 @@ use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tiebeam_testkit::eventually;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::task::{JoinHandle, JoinSet};

@@ -4,9 +4,10 @@
 //! container runs its own `slurmd`.
 
 use super::process::Process;
-use super::{Lab, eventually, host};
+use super::{Lab, host};
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::node::read;
 use tiebeam_tests::program::command;
 use tiebeam_tests::run;

@@ -4,8 +4,9 @@
 
 use super::redfish::Redfish;
 use super::sshd::{self, Sshd};
-use super::{Lab, Reach, eventually, host, with_bmc};
+use super::{Lab, Reach, host, with_bmc};
 use serde_json::json;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::TestNode;
 use tiebeam_tests::node::read;
 

@@ -53,15 +53,16 @@ async fn only_a_member_with_its_own_key_comes_in() {
     for (at, (who, certificate, key)) in table.iter().enumerate() {
         let with = Some((certificate.as_str(), *key));
         assert!(!comes_in(&site, node.seed.address, with, STREAM).await, "{who}");
-        until(who, || node.refused() == u64::try_from(at + 1).expect("small")).await;
+        eventually_async(who, async || node.refused() == u64::try_from(at + 1).expect("small"))
+            .await;
     }
     assert!(!comes_in(&site, node.seed.address, None, STREAM).await, "no certificate");
-    until("no certificate", || node.refused() == 8).await;
+    eventually_async("no certificate", async || node.refused() == 8).await;
     let member = Some((two.certificate.as_str(), &two.key));
     assert!(comes_in(&site, node.seed.address, member, STREAM).await);
     assert!(!comes_in(&site, node.seed.address, member, b"R\x02\x00\x01").await, "version 2");
     assert!(!comes_in(&site, node.seed.address, member, b"Z\x01\x00\x01").await, "no such kind");
-    until("another version", || node.refused() == 10).await;
+    eventually_async("another version", async || node.refused() == 10).await;
     assert_eq!((node.inbox.count(), node.peers.format(two.identity.raft_id())), (0, Some(1)));
 }
 
@@ -81,8 +82,10 @@ async fn peers_come_in_on_the_port_of_the_clients_and_outlast_the_front() {
     front.open_to_peers(one.peers.door());
     front.serve_tls(listener, Arc::new(tls));
     let two = Node::start(&site, two, &known).await;
-    until("both streams", || one.peers.is_connected(two.id) && two.peers.is_connected(one.id))
-        .await;
+    eventually_async("both streams", async || {
+        one.peers.is_connected(two.id) && two.peers.is_connected(one.id)
+    })
+    .await;
     front.drain().await;
     assert!(one.peers.is_connected(two.id) && two.peers.is_connected(one.id));
 }
@@ -96,7 +99,7 @@ async fn a_dialer_speaks_only_to_the_member_that_it_meant() {
     let known = [one.known(), two.known(), three.known()];
     let _two = Node::start(&site, two, &known).await;
     let one = Node::start(&site, one, &[known[1].clone(), wrong]).await;
-    until("word of it", || one.inbox.outages().contains(&(3 << 16 | 1))).await;
+    eventually_async("word of it", async || one.inbox.outages().contains(&(3 << 16 | 1))).await;
     let request = http::Request::get("/").body(Full::default()).expect("a request");
     let error = one.peers.request(3 << 16 | 1, request).await.expect_err("another node");
     let text = report::chain(&error);
@@ -112,18 +115,18 @@ async fn a_removed_member_loses_its_connections_and_does_not_come_back() {
     let peers = Arc::clone(&two.peers);
     let (to, request) = (one.id, ask("/never"));
     let open = tokio::spawn(async move { peers.request(to, request).await });
-    until("the request's connection", || {
+    eventually_async("the request's connection", async || {
         one.peers.0.links.load().get(&two.id).is_some_and(|link| link.seats_taken() == 2)
     })
     .await;
     let link = one.peers.0.links.load().get(&two.id).cloned().expect("a link");
     one.know(vec![three.seed.known()]);
     assert!(open.await.expect("no panic").is_err(), "its open request");
-    until("their end", || link.seats_taken() == 0).await;
-    until("word of it", || two.inbox.outages().contains(&one.id)).await;
+    eventually_async("their end", async || link.seats_taken() == 0).await;
+    eventually_async("word of it", async || two.inbox.outages().contains(&one.id)).await;
     assert!(!one.peers.send(two.id, 1, vec![1]));
     let before = one.refused();
-    until("it tries again", || one.refused() > before).await;
+    eventually_async("it tries again", async || one.refused() > before).await;
     let error = two.peers.request(one.id, ask("/")).await.expect_err("refused");
     assert!(matches!(error, PeerError::Dial { .. }), "{error}");
     // The one that stays was not touched.
@@ -133,7 +136,7 @@ async fn a_removed_member_loses_its_connections_and_does_not_come_back() {
     let next = PeerAddress { raft_id: again.raft_id(), ..two.seed.known() };
     one.know(vec![three.seed.known(), next]);
     let before = one.refused();
-    until("the old one tries again", || one.refused() > before).await;
+    eventually_async("the old one tries again", async || one.refused() > before).await;
     assert!(!two.peers.is_connected(one.id));
 }
 
@@ -146,8 +149,10 @@ async fn dates_that_are_over_are_reported_until_the_renewal_and_refuse_nobody() 
     let known = [one.known(), two.known()];
     let two = Node::start(&site, two, &known).await;
     let one = Node::start(&site, one, &known).await;
-    until("both streams", || one.peers.is_connected(two.id) && two.peers.is_connected(one.id))
-        .await;
+    eventually_async("both streams", async || {
+        one.peers.is_connected(two.id) && two.peers.is_connected(one.id)
+    })
+    .await;
     let wrong = || one.peers.counters().dates_wrong.load(Ordering::Relaxed);
     assert_eq!(wrong(), 2, "seen in both directions");
     assert_eq!(two.peers.counters().dates_wrong.load(Ordering::Relaxed), 0);
@@ -172,7 +177,7 @@ async fn what_another_address_says_takes_no_denial_back() {
     // An address of before, where nobody is any more.
     link.address_worked("127.0.0.1:1");
     one.know(Vec::new());
-    until("word of it", || two.peers.deniers() == [1]).await;
+    eventually_async("word of it", async || two.peers.deniers() == [1]).await;
     let again = dial::connect(&two.peers.0, &link, wire::Purpose::Requests).await;
     assert!(again.is_err() && two.peers.deniers() == [1]);
 }

@@ -35,7 +35,7 @@ async fn three_members_exchange_frames_in_order_under_load() {
         .collect();
     let count = usize::try_from(FRAMES).expect("small");
     for node in &nodes {
-        until("all frames", || node.inbox.count() == 2 * count).await;
+        eventually_async("all frames", async || node.inbox.count() == 2 * count).await;
         let frames = std::mem::take(&mut *node.inbox.frames.lock().expect("a lock"));
         for from in node.others() {
             let theirs = frames.iter().filter(|(id, ..)| *id == from);
@@ -50,7 +50,7 @@ async fn three_members_exchange_frames_in_order_under_load() {
         let all = u64::from(FRAMES) * 2;
         // Counted after they are handed over.
         for counter in [&counters.frames_sent, &counters.frames_received] {
-            until("the count", || counter.load(Ordering::Relaxed) == all).await;
+            eventually_async("the count", async || counter.load(Ordering::Relaxed) == all).await;
         }
         assert_eq!(counters.frames_dropped.load(Ordering::Relaxed), 0);
         assert!(node.inbox.outages().is_empty());
@@ -67,7 +67,7 @@ async fn the_largest_frame_arrives_and_a_larger_one_is_not_sent() {
     assert!(!one.peers.send(99 << 16 | 1, 1, Vec::new()));
     assert!(one.peers.send(two.id, 1, vec![5; FRAME_BYTES_MAX]));
     assert!(one.peers.send(two.id, 2, Vec::new()));
-    until("two frames", || two.inbox.count() == 2).await;
+    eventually_async("two frames", async || two.inbox.count() == 2).await;
     let frames = two.inbox.frames.lock().expect("a lock");
     assert!(frames[0].2.len() == FRAME_BYTES_MAX && frames[0].2.iter().all(|byte| *byte == 5));
     assert_eq!(frames[1], (one.id, 2, Bytes::new()));
@@ -82,21 +82,22 @@ async fn a_member_that_restarts_is_told_once_and_found_again() {
     one.peers.note_left(two.id);
     assert!(one.peers.has_left(two.id) && !one.peers.has_left(99 << 16 | 1));
     let (id, seed) = (two.id, two.end().await);
-    until("the outage", || !one.peers.is_connected(id)).await;
+    eventually_async("the outage", async || !one.peers.is_connected(id)).await;
     for _ in 0..100 {
         assert!(!one.peers.send(id, 1, vec![1]));
     }
-    until("word of it", || !one.inbox.outages().is_empty()).await;
+    eventually_async("word of it", async || !one.inbox.outages().is_empty()).await;
     let before = Instant::now();
     let two = Node::start(&site, seed, &known).await;
-    until("the stream", || one.peers.is_connected(id)).await;
+    eventually_async("the stream", async || one.peers.is_connected(id)).await;
     assert_eq!(one.inbox.outages(), [id], "once for the whole outage");
     assert!(one.peers.send(id, 2, vec![2]));
-    until("the frame", || two.inbox.count() == 1).await;
-    until("a sign of life", || one.peers.heard(id).is_some_and(|at| at > before)).await;
-    until("that it is back", || !one.peers.has_left(id)).await;
+    eventually_async("the frame", async || two.inbox.count() == 1).await;
+    eventually_async("a sign of life", async || one.peers.heard(id).is_some_and(|at| at > before))
+        .await;
+    eventually_async("that it is back", async || !one.peers.has_left(id)).await;
     let (id, _) = (two.id, two.end().await);
-    until("the next outage", || one.inbox.outages() == [id, id]).await;
+    eventually_async("the next outage", async || one.inbox.outages() == [id, id]).await;
 }
 
 #[tokio::test]
@@ -107,19 +108,20 @@ async fn an_address_that_changed_is_dialled_and_the_former_one_still_tried() {
     let [one, two] = seeds;
     known[1].address = "127.0.0.1:1".to_owned();
     let one = Node::start(&site, one, &known).await;
-    until("word that it is not there", || one.inbox.outages() == [2 << 16 | 1]).await;
+    eventually_async("word that it is not there", async || one.inbox.outages() == [2 << 16 | 1])
+        .await;
     let right = two.known();
     let two = Node::start(&site, two, &[]).await;
     two.know(vec![one.seed.known()]);
     one.know(vec![right.clone()]);
-    until("the stream", || one.peers.is_connected(two.id)).await;
+    eventually_async("the stream", async || one.peers.is_connected(two.id)).await;
     // The address of the directory is wrong again: the stream stays, and comes back after an end.
     one.know(vec![known[1].clone()]);
     assert!(one.peers.is_connected(two.id));
     let (id, seed) = (two.id, two.end().await);
-    until("the outage", || !one.peers.is_connected(id)).await;
+    eventually_async("the outage", async || !one.peers.is_connected(id)).await;
     let _two = Node::start(&site, seed, &[one.seed.known()]).await;
-    until("the stream again", || one.peers.is_connected(id)).await;
+    eventually_async("the stream again", async || one.peers.is_connected(id)).await;
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use std::time::SystemTime;
 use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
+use tiebeam_testkit::eventually_async;
 use tiebeamd_front::handshake::PeerDoor;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
@@ -30,15 +31,6 @@ const YEAR_MICROS: i64 = 365 * 86_400 * 1_000_000;
 pub fn now() -> Time {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
     Time(i64::try_from(since.as_micros()).expect("before 300000"))
-}
-
-/// Waits until something is true.
-pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !holds() {
-        assert!(begin.elapsed() < PATIENCE, "never: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
 }
 
 /// What one member needs to run, and what the others know of it.
@@ -103,8 +95,10 @@ impl Site {
             nodes.push(Node::start(self, seed, &known).await);
         }
         for node in &nodes {
-            until("all streams", || node.others().iter().all(|id| node.peers.is_connected(*id)))
-                .await;
+            eventually_async("all streams", async || {
+                node.others().iter().all(|id| node.peers.is_connected(*id))
+            })
+            .await;
             // The first of them dialled before the last one listened.
             node.inbox.unreachable.lock().expect("a lock").clear();
         }

@@ -64,7 +64,7 @@ async fn a_member_that_restarts_is_asked_on_a_new_connection() {
     let seed = two.end().await;
     let lost = open.await.expect("no panic").expect_err("lost");
     assert!(matches!(lost, PeerError::Lost { node: 2, .. }) && !lost.is_unsent(), "{lost}");
-    until("the outage", || !one.peers.is_connected(id)).await;
+    eventually_async("the outage", async || !one.peers.is_connected(id)).await;
     let away = one.peers.request(id, post("/", "b")).await.expect_err("nobody there");
     assert!(matches!(away, PeerError::Dial { .. }) && away.is_unsent(), "{away}");
     let _two = Node::start(&site, seed, &known).await;

@@ -199,9 +199,9 @@ fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     archive(&thread, &records[..120]);
     thread.handle.skip_to(head(&records, 400)).unwrap();
     // All that is here is sealed, and the hot index goes on behind it.
-    while thread.history.shared.hot.read().unwrap().as_ref().unwrap().from < 121 {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("the hot index moves on", || {
+        thread.history.shared.hot.read().unwrap().as_ref().unwrap().from >= 121
+    });
     archive(&thread, &records[400..]);
     fill_all(&thread, &source.history, 300);
     thread.stop().unwrap();

@@ -2,6 +2,7 @@
 
 use super::*;
 use tiebeam_proto::{chain, proof};
+use tiebeam_testkit::StopOnDrop;
 
 /// Every third record of the fixture is a change; all others are reads.
 fn is_read(index: u64) -> bool {
@@ -56,9 +57,9 @@ fn prune(thread: &HistoryThread, index: u64) {
     thread.handle.prune_below(index);
     thread.handle.release_to(800);
     let segments = || thread.history.shared.library.segments();
-    while segments().iter().any(|segment| super::super::prune::is_due(segment, index)) {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("all due segments are pruned", || {
+        !segments().iter().any(|segment| super::super::prune::is_due(segment, index))
+    });
 }
 
 fn sound(history: &History, reads_below: u64) -> Report {
@@ -99,9 +100,9 @@ fn reads_are_hidden_at_once_and_leave_the_disk_when_they_may() {
     assert_eq!(thread.history.bytes(), after);
     // The replay brings them again: they are the same, and stay away.
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
-    while thread.handle.metrics().repeated.load(Relaxed) < 800 {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("all records are replayed", || {
+        thread.handle.metrics().repeated.load(Relaxed) >= 800
+    });
     prune(&thread, 601);
     reads_are_hidden(&thread.history, &records, 601);
     assert_eq!(thread.handle.metrics().pruned.load(Relaxed), 0, "nothing is left to do");
@@ -122,9 +123,9 @@ fn a_segment_that_kept_its_reads_is_tried_again_when_more_may_go() {
     thread.handle.prune_below(601);
     thread.handle.release_to(800);
     let segments = || thread.history.shared.library.segments();
-    while segments().iter().filter(|own| super::super::prune::is_due(own, 601)).count() > 1 {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("the other segments are pruned", || {
+        segments().iter().filter(|own| super::super::prune::is_due(own, 601)).count() <= 1
+    });
     std::fs::remove_dir(&draft).unwrap();
     prune(&thread, 701);
     reads_are_hidden(&thread.history, &records, 701);
@@ -138,9 +139,9 @@ fn nothing_goes_whose_line_is_not_kept() {
     thread.handle.prune_below(801);
     thread.handle.release_to(300);
     let done = below(&thread, 301);
-    while thread.handle.metrics().pruned.load(Relaxed) < done {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("the released segments are pruned", || {
+        thread.handle.metrics().pruned.load(Relaxed) >= done
+    });
     thread.handle.sync_to(800).unwrap();
     let report = sound(&thread.history, 801);
     assert!(report.pruned > 0 && report.pruned_to <= 300, "{report:?}");
@@ -192,6 +193,7 @@ fn who_reads_meanwhile_sees_no_half_of_it() {
     thread.handle.set_reads_below(700);
     let ended = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&ended);
         for _ in 0..2 {
             scope.spawn(|| {
                 while !ended.load(Relaxed) {

@@ -43,9 +43,7 @@ fn nothing_below(history: &History, records: &[Archived], floor: u64) {
 }
 
 fn wait_for_drop(thread: &HistoryThread) {
-    while thread.handle.metrics().dropped.load(Relaxed) == 0 {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("a segment is dropped", || thread.handle.metrics().dropped.load(Relaxed) > 0);
 }
 
 #[test]
@@ -102,9 +100,9 @@ fn a_crash_between_cut_and_removal_loses_nothing_of_either() {
     // The snapshot has an older floor: the log is replayed from the first record on.
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     thread.handle.sync_to(800).unwrap();
-    while thread.handle.metrics().repeated.load(Relaxed) < 800 {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    eventually("all records are replayed", || {
+        thread.handle.metrics().repeated.load(Relaxed) >= 800
+    });
     // Then the entry of the cut comes again, and the snapshot.
     thread.handle.drop_below(floor);
     wait_for_drop(&thread);
