@@ -23,6 +23,7 @@ mod offline;
 mod passwords;
 mod readme;
 mod reads;
+mod released_c5c898c;
 pub(crate) mod released_data;
 pub(crate) mod reserve;
 mod restart;
