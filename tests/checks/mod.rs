@@ -1,4 +1,5 @@
 //! Checks of the repository itself: the style of the code, and the documents against the code.
 
 mod docs;
+mod released;
 mod tidy;

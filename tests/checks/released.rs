@@ -1,0 +1,105 @@
+//! Pins the files that stand for released versions: `tests/released` and `tests/fixtures`.
+//!
+//! They prove that old programs compile and old data opens. An edit would make a breaking change
+//! pass, so each file's SHA-256 is listed here. Add new files, and never change a hash.
+
+use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use tiebeam_proto::canonical::hex;
+
+const FOLDERS: [&str; 2] = ["fixtures", "released"];
+
+/// Each file's path below `tests`, followed by its SHA-256.
+const PINNED: &str = "
+    fixtures/c5c898c/answers.json
+        7390a215623ebfe9d8c7afccdcf08f2d132a92c9b8cac9b5996d747be580e9c4
+    fixtures/c5c898c/bmc.json
+        198ea9f33e152faa19822b31269efb7633f301d4a7764f35e64dd3e219e8d5a7
+    fixtures/c5c898c/n11.tar.zst
+        e2bdc18b207c87498433a81db283b2fd794939c3d572f4e07c5a147f15898e76
+    fixtures/c5c898c/states.json
+        745722b51a31e1c70a38292f0edc2c4221f351ecbbaf8ab9cec4aa71c2832c56
+    fixtures/power/n11.tar.zst
+        d6b78ab2bed5b81a1e710a68f51352051acad1de18a59e1637369a75493219f6
+    fixtures/v1/n11.tar.zst
+        1fa1804d6ca01360abe7b78c72982f1a1cea1240bbb48e703b7f1438b0aa2d3f
+    fixtures/v1/n12.tar.zst
+        8b8f122c648433748b8e5a3473e3cf56d236b8655152e223110841f9f6469a41
+    fixtures/v1/states.json
+        017ad919ee2354c47cbbaa487c10d63f48728ff8c1833e86ef4c9329ce2e5e2a
+    released/c5c898c/client.rs
+        b976464cfb82dba041fe8744e82f0c6a1dfad7dee390e084d062ee1d9505f73e
+    released/c5c898c/client_modules.rs
+        f09b20ea51f3e5babeafa56085d668e0bac85fc7df345964484003863f67b8c7
+    released/c5c898c/lib.rs
+        bde9ac8960ce4c1cf76a1e3cd3682f222408456a45b897e31a5933053fe74798
+    released/c5c898c/program_async.rs
+        97fa638a9ca28ba1415da4d77e76ef2dc2eceafba5e661a855d62b6264763fe6
+    released/c5c898c/program_blocking.rs
+        015142a9cc6e8f16aa9bf6d23d05e8b98fe8aca83b3215b4d19747afbc4152fc
+    released/c5c898c/proto_calls.rs
+        cf7b93a9be84e4512c33719c04a0cf166df2a6d00f49e13fcd1d364ad54b5b2a
+    released/c5c898c/proto_codecs.rs
+        4112766f1865dbe9aa7b90d1afec64864486ea4f387cabd19588ba5420c78c2d
+    released/c5c898c/proto_records.rs
+        f23e4476edf0e72e62a451b11ceaf250e365285d0267d14e816a1522b3bec7d7
+    released/c5c898c/proto_timeline.rs
+        f0354c4a0a3e968f86fe7d6ba81d46aa675090c14f76885b15ba9c70fb30c14c
+";
+
+const WHY: &str = "It stands for data or code that users of a released version still have. \
+                   Restore the file, and make the product accept it.";
+
+fn sha256(bytes: &[u8]) -> String {
+    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a suite of TLS 1.3");
+    hex(suite.common.hash_provider.hash(bytes).as_ref())
+}
+
+fn hash_files(root: &Path, path: &str, hashes: &mut BTreeMap<String, String>) {
+    let location = root.join(path);
+    if !location.is_dir() {
+        let bytes = fs::read(location).unwrap_or_else(|error| panic!("tests/{path}: {error}"));
+        hashes.insert(path.to_owned(), sha256(&bytes));
+        return;
+    }
+    for entry in fs::read_dir(location).expect("a folder") {
+        let name = entry.expect("an entry").file_name();
+        hash_files(root, &format!("{path}/{}", name.display()), hashes);
+    }
+}
+
+#[test]
+fn files_of_released_versions_are_unchanged() {
+    let mut hashes = BTreeMap::new();
+    for folder in FOLDERS {
+        hash_files(Path::new(env!("CARGO_MANIFEST_DIR")), folder, &mut hashes);
+    }
+    let mut problems = Vec::new();
+    let mut words = PINNED.split_whitespace();
+    while let Some(path) = words.next() {
+        let pinned = words.next().expect("a hash follows each path");
+        match hashes.remove(path) {
+            Some(hash) if hash == pinned => {}
+            Some(_) => problems.push(format!("tests/{path} was edited. {WHY}")),
+            None => problems.push(format!("tests/{path} is missing. {WHY}")),
+        }
+    }
+    for (path, hash) in hashes {
+        problems.push(format!("tests/{path} is not pinned. Add to PINNED: {path} {hash}"));
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+/// Without its target, a released program would be pinned and never compiled.
+#[test]
+fn every_released_program_is_a_target() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let manifest = fs::read_to_string(root.join("Cargo.toml")).expect("the manifest");
+    for entry in fs::read_dir(root.join("released")).expect("a folder") {
+        let version = entry.expect("an entry").file_name();
+        let target = format!("path = \"released/{}/lib.rs\"", version.display());
+        assert!(manifest.lines().any(|line| line == target), "tests/Cargo.toml lacks {target}");
+    }
+}
