@@ -1,9 +1,12 @@
 //! The leanest HTTP/1.1 client over TLS: one connection, one request at a time, so that what is
 //! measured is the subject.
 
+use crate::window::Client;
 use base64::Engine;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -40,6 +43,15 @@ impl Connector {
     /// One connection.
     pub async fn connect(&self) -> Connection {
         self.try_connect().await.expect("the node listens and speaks TLS")
+    }
+
+    /// Opens `count` connections, one after the other.
+    pub async fn connect_all(&self, count: usize) -> Vec<Connection> {
+        let mut connections = Vec::new();
+        for _ in 0..count {
+            connections.push(self.connect().await);
+        }
+        connections
     }
 
     /// One connection to a node that may be down.
@@ -88,7 +100,8 @@ impl Connection {
                 && self.buffer.len() >= start + length
             {
                 if !self.buffer.starts_with(b"HTTP/1.1 200") {
-                    return Err(std::io::Error::other("the answer is no 200"));
+                    let head = String::from_utf8_lossy(&self.buffer[..start]);
+                    return Err(std::io::Error::other(head.lines().next().unwrap_or_default()));
                 }
                 return Ok(&self.buffer[start..start + length]);
             }
@@ -105,6 +118,11 @@ impl Connection {
         Ok(String::from_utf8_lossy(self.answer().await?).into_owned())
     }
 
+    /// The text of `/metrics`, for [`metric`].
+    pub async fn metrics(&mut self) -> String {
+        self.try_get("/metrics").await.expect("the node answers")
+    }
+
     /// Calls a method and returns its result.
     pub async fn call(&mut self, method: &str, params: serde_json::Value) -> serde_json::Value {
         let body =
@@ -116,6 +134,46 @@ impl Connection {
     }
 }
 
+impl Client for Connection {
+    /// The body of a `job_start` or `job_exec` call.
+    type Request = String;
+
+    async fn send(&mut self, body: String) -> Result<(), String> {
+        let response = self.try_post(&body).await.map_err(|error| error.to_string())?;
+        if is_success(response) {
+            return Ok(());
+        }
+        Err(String::from_utf8_lossy(response).into_owned())
+    }
+}
+
+/// Whether a response holds a job id, as of `job_start`, or a result with `result_code` 0.
+///
+/// It builds no `Value`, because the clients share their cores with the nodes.
+fn is_success(response: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Response<'a> {
+        #[serde(borrow)]
+        result: &'a RawValue,
+    }
+    #[derive(Deserialize)]
+    struct JobResult {
+        result_code: i64,
+    }
+    let Ok(Response { result }) = serde_json::from_slice(response) else {
+        return false;
+    };
+    let is_job_id = result.get().starts_with('"');
+    is_job_id || matches!(serde_json::from_str(result.get()), Ok(JobResult { result_code: 0 }))
+}
+
+/// The value of a metric without labels. Panics if it is missing, because 0 would look plausible.
+pub fn metric(metrics: &str, name: &str) -> f64 {
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    let value = value.unwrap_or_else(|| panic!("the node has no metric {name}"));
+    value.trim().parse().expect("a number")
+}
+
 /// Where the answer's body begins and how long it is.
 fn frame(bytes: &[u8]) -> Option<(usize, usize)> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
@@ -125,4 +183,24 @@ fn frame(bytes: &[u8]) -> Option<(usize, usize)> {
         name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse().ok()).flatten()
     });
     Some((end + 4, length?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_success;
+
+    #[test]
+    fn a_success_is_a_job_id_or_result_code_0() {
+        for (response, expected) in [
+            (r#"{"id":1,"result":"11.42"}"#, true),
+            (r#"{"id":1,"result":{"result_code":0,"result_output":{"error":1}}}"#, true),
+            (r#"{"id":1,"result":{"result_output":{"result_code":0},"result_code":1}}"#, false),
+            (r#"{"id":1,"result":{"result_code":5}}"#, false),
+            (r#"{"id":1,"result":null}"#, false),
+            (r#"{"id":1,"error":{"code":-32000,"message":"too busy"}}"#, false),
+            ("", false),
+        ] {
+            assert_eq!(is_success(response.as_bytes()), expected, "{response}");
+        }
+    }
 }

@@ -28,13 +28,15 @@ pub async fn turn(
     clients: usize,
     each: Duration,
 ) -> f64 {
-    let (before, mut jobs) = (settled_cpu(subject).await, 0.0);
+    let before = settled_cpu(subject).await;
+    let mut jobs = 0;
     for name in loads {
-        let outcome = load::run(connector, Load::parse(name), clients, each).await;
-        assert_eq!(outcome.errors, 0, "{name} had errors");
-        jobs += outcome.per_second * each.as_secs_f64();
+        // The CPU time covers the whole turn, so every job counts and none is a warm-up.
+        let run = load::run(connector, Load::parse(name), clients, Duration::ZERO, each).await;
+        assert_eq!(run.errors.count, 0, "{name} had errors: {:?}", run.errors);
+        jobs += run.total_successes;
     }
-    (settled_cpu(subject).await - before).as_secs_f64() * 1e6 / jobs
+    (settled_cpu(subject).await - before).as_secs_f64() * 1e6 / jobs as f64
 }
 
 /// Prints the median and the quartiles.

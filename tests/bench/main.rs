@@ -3,19 +3,23 @@
 //! It starts a node on loopback in a folder on the disk that is to be measured, drives it over
 //! TLS with one keep-alive connection per client, and prints jobs per second, median and 99th
 //! percentile, with the raw fdatasync rate of the same minute beside them. Conditions: 128-byte
-//! values, each client on a path of its own, job files on. A row whose history lags by more than
-//! a second at its end says so.
+//! values, each client on a path of its own, job files on. Only successes count, in a window
+//! that opens after a warm-up. `lag` is the number of records that the history had not written at
+//! the end of a round. The next round begins when history and job files are complete.
 
+mod backlog;
 mod client;
 mod cost;
 mod disk;
 mod load;
 mod node;
+mod window;
 
 use clap::Parser;
-use load::{Load, Outcome};
+use load::Load;
 use std::path::PathBuf;
 use std::time::Duration;
+use window::{Errors, Measurement, WARM_UP};
 
 /// What to measure.
 #[derive(Parser)]
@@ -70,23 +74,23 @@ async fn main() {
         for clients in &arguments.clients {
             let mut rounds = Vec::new();
             for _ in 0..arguments.rounds {
+                backlog::wait(std::slice::from_ref(&connector), &subject.data).await;
                 let raw = disk::fdatasync(&subject.data, Duration::from_millis(700));
                 let duration = Duration::from_secs(arguments.seconds);
-                let outcome = load::run(&connector, load, *clients, duration).await;
+                let outcome = load::run(&connector, load, *clients, WARM_UP, duration).await;
                 rounds.push((outcome, raw, subject.lag(&connector).await));
             }
             print_row(load, *clients, &mut rounds);
         }
     }
     println!("RSS at the end: {:.1} MB", subject.rss_kib() as f64 / 1024.0);
-    let (stopped, seconds) = subject.wait_for_lag(&connector).await;
-    println!("lag is {stopped} after {seconds:.1} s");
 }
 
-fn print_row(load: Load, clients: usize, rounds: &mut [(Outcome, disk::Raw, u64)]) {
+fn print_row(load: Load, clients: usize, rounds: &mut [(Measurement, disk::Raw, u64)]) {
     rounds.sort_by(|a, b| a.0.per_second.total_cmp(&b.0.per_second));
     let (outcome, raw, _) = &rounds[rounds.len() / 2];
     let lag = rounds.iter().map(|round| round.2).max().unwrap_or(0);
+    let errors = Errors::sum(rounds.iter().map(|round| &round.0.errors));
     println!(
         "{:<9} {:>7} {:>8.0} {:>9.3} {:>9.3} {:>5} {:>12.0} ({:>5.0})     {:>6.3}  errors {}",
         load.name(),
@@ -97,9 +101,10 @@ fn print_row(load: Load, clients: usize, rounds: &mut [(Outcome, disk::Raw, u64)
         lag,
         raw.per_second,
         raw.p50_us,
-        outcome.syncs_per_job,
-        outcome.errors,
+        outcome.counter_per_call,
+        errors.count,
     );
+    errors.print("tiebeam");
 }
 
 /// Every turn has a new node, and the builds go first in turns.

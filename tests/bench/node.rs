@@ -87,18 +87,6 @@ impl Subject {
         };
         history["lag_records"].as_u64().unwrap_or(0)
     }
-
-    /// Waits until nothing lags; what is left, and after how many seconds.
-    pub async fn wait_for_lag(&self, connector: &Connector) -> (u64, f64) {
-        let begin = Instant::now();
-        loop {
-            let lag = self.lag(connector).await;
-            if lag == 0 || begin.elapsed() > Duration::from_secs(60) {
-                return (lag, begin.elapsed().as_secs_f64());
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    }
 }
 
 impl Drop for Subject {
@@ -121,5 +109,6 @@ pub async fn fill(connector: &Connector, lines: usize) {
         service[format!("key{}", line % 20)] = json!(format!("value {line} of the configuration"));
     }
     let params = json!({"path": "app/services", "value": services});
-    connection.call("job_exec", json!(["config_set", {"params": params}])).await;
+    let result = connection.call("job_exec", json!(["config_set", {"params": params}])).await;
+    assert_eq!(result["result_code"], 0, "{result}");
 }

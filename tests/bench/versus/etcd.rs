@@ -2,7 +2,7 @@
 
 use crate::grpc::{self, Connection};
 use crate::process::Process;
-use crate::{Outcome, sum_up};
+use crate::window::{self, Measurement, WARM_UP};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
@@ -17,6 +17,8 @@ use tokio_rustls::TlsConnector;
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+/// Moves HTTP to a port of its own. On a shared port, gRPC goes through Go's slower HTTP/2 server.
+const HTTP_URLS_FLAG: &str = "--listen-client-http-urls";
 /// How long anything may take to come up.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -30,7 +32,7 @@ const INSTALL: &str = "mkdir -p /etc/systemd/system && \
 ///
 /// # Panics
 /// There is no etcd after it.
-pub fn install() {
+fn install() {
     let is_there = || Command::new("etcd").arg("--version").output().is_ok();
     if is_there() {
         return;
@@ -46,8 +48,50 @@ pub fn install() {
     assert!(is_there(), "there is no etcd: apt-get install etcd-server, or go without by --alone");
 }
 
+/// The etcd binary that is measured.
+pub struct EtcdProgram {
+    path: PathBuf,
+    version: String,
+    has_http_urls_flag: bool,
+}
+
+impl EtcdProgram {
+    /// Inspects the binary at `path`. Without a path, takes etcd from `PATH` or installs it.
+    pub fn find(path: Option<PathBuf>) -> EtcdProgram {
+        let path = path.unwrap_or_else(|| {
+            install();
+            PathBuf::from("etcd")
+        });
+        let output_of = |flag: &str| {
+            let output = Command::new(&path).arg(flag).output();
+            let output = output.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+        };
+        let text = output_of("--version");
+        let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+        let version = version.expect("etcd --version prints a version").to_owned();
+        // Patch releases added the flag, so the minor version does not tell.
+        let has_http_urls_flag = output_of("--help").contains(HTTP_URLS_FLAG);
+        EtcdProgram { path, version, has_http_urls_flag }
+    }
+
+    /// Prints the version, and a warning if it makes the comparison unfair.
+    pub fn print_version(&self) {
+        let version = &self.version;
+        println!("etcd {version} ({})", self.path.display());
+        let numbers: Vec<u32> = version.split('.').map_while(|part| part.parse().ok()).collect();
+        if numbers < vec![3, 5] {
+            println!("WARNING: etcd {version} is older than 3.5, which favours Tiebeam.");
+        }
+        if !self.has_http_urls_flag {
+            println!("WARNING: etcd {version} lacks {HTTP_URLS_FLAG}, which favours Tiebeam.");
+        }
+    }
+}
+
 /// The members, by place 0 to 2.
 pub struct Etcd {
+    program: EtcdProgram,
     folder: PathBuf,
     processes: Vec<Process>,
     tls: TlsConnector,
@@ -66,17 +110,18 @@ pub fn put(client: usize, number: usize) -> Vec<u8> {
 }
 
 impl Etcd {
-    /// Makes and starts them.
-    pub async fn start(folder: &Path) -> Etcd {
+    /// Starts the members, and puts the key that reads ask for.
+    pub async fn start(program: EtcdProgram, folder: &Path) -> Etcd {
         let folder = folder.join("etcd");
         std::fs::create_dir_all(&folder).expect("the folder is writable");
         let tls = certificates(&folder);
-        let mut etcd = Etcd { folder, processes: Vec::new(), tls };
+        let mut etcd = Etcd { program, folder, processes: Vec::new(), tls };
         for nth in 0..3 {
             let process = etcd.spawn(nth);
             etcd.processes.push(process);
         }
-        etcd.leader().await;
+        let mut connection = etcd.connect(etcd.leader().await).await.expect("the leader listens");
+        connection.call(PUT, &put(0, 0)).await.expect("etcd accepts a put");
         etcd
     }
 
@@ -85,7 +130,7 @@ impl Etcd {
         let peer = |nth: usize| format!("https://{}:2380", address(nth).ip());
         let all: Vec<String> = (0..3).map(|nth| format!("e{nth}={}", peer(nth))).collect();
         let file = |name: &str| self.folder.join(name).display().to_string();
-        let mut command = Command::new("etcd");
+        let mut command = Command::new(&self.program.path);
         command
             .args(["--name", &format!("e{nth}"), "--data-dir", &file(&format!("e{nth}"))])
             .args(["--listen-client-urls", &client(nth), "--advertise-client-urls", &client(nth)])
@@ -98,6 +143,9 @@ impl Etcd {
             .args(["--quota-backend-bytes", "2147483648", "--logger", "zap"])
             .args(["--log-level", "warn", "--heartbeat-interval", "100"])
             .args(["--election-timeout", "1000"]);
+        if self.program.has_http_urls_flag {
+            command.args([HTTP_URLS_FLAG, &format!("https://{}:2381", address(nth).ip())]);
+        }
         Process::start(&mut command, &self.folder.join(format!("e{nth}.log")))
     }
 
@@ -148,34 +196,17 @@ impl Etcd {
         self.processes.iter().map(Process::cpu_ms).sum()
     }
 
-    /// Drives the leader with `clients` clients: puts, or linearizable gets.
-    pub async fn run(&self, reads: bool, clients: usize, length: Duration) -> Outcome {
+    /// Drives the leader with puts or linearizable gets. The counter is CPU time in milliseconds.
+    pub async fn run(&self, reads: bool, clients: usize, length: Duration) -> Measurement {
         let leader = self.leader().await;
-        let mut tasks = Vec::new();
-        let before = self.cpu_ms();
-        for client in 0..clients {
-            let mut connection = self.connect(leader).await.expect("the leader listens");
-            tasks.push(tokio::spawn(async move {
-                let (mut times, mut errors) = (Vec::new(), 0);
-                let begin = Instant::now();
-                while begin.elapsed() < length {
-                    let (path, message) = match reads {
-                        true => (RANGE, grpc::field(1, b"bench/c0")),
-                        false => (PUT, put(client, times.len())),
-                    };
-                    let one = Instant::now();
-                    errors += usize::from(connection.call(path, &message).await.is_err());
-                    times.push(one.elapsed());
-                }
-                (times, errors)
-            }));
+        let mut connections = Vec::new();
+        for _ in 0..clients {
+            connections.push(self.connect(leader).await.expect("the leader listens"));
         }
-        let mut parts = Vec::new();
-        for task in tasks {
-            parts.push(task.await.expect("a client runs to its end"));
-        }
-        let spent = self.cpu_ms() - before;
-        sum_up(parts, length).with_cpu(spent)
+        let request = move |client, number| {
+            if reads { (RANGE, grpc::field(1, b"bench/c0")) } else { (PUT, put(client, number)) }
+        };
+        window::measure(connections, request, WARM_UP, length, async || self.cpu_ms() as f64).await
     }
 }
 

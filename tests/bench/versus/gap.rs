@@ -6,17 +6,19 @@ use crate::client::{Connection, Connector};
 use crate::etcd::{self, Etcd};
 use crate::grpc;
 use crate::nodes::{self, Nodes};
+use crate::window::Client;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-const CLIENTS: usize = 8;
+/// Timeout of one write for each client, in milliseconds. An etcd follower forwards a put to the
+/// dead leader and leaves it unanswered, so the gap is rounded up to the shortest timeout. The
+/// long ones let writes succeed on a slow disk.
+const TIMEOUTS_MS: [u64; 8] = [50, 50, 100, 100, 200, 400, 800, 1_500];
 /// Before the kill, and after the restart of what was killed.
 const SETTLE: Duration = Duration::from_secs(3);
 /// After the kill.
 const WATCH: Duration = Duration::from_secs(6);
-/// Longest wait for one write.
-const LIMIT: Duration = Duration::from_millis(1_500);
 /// Pause of a client that found nobody.
 const AGAIN: Duration = Duration::from_millis(5);
 
@@ -51,13 +53,14 @@ pub trait Door: Send + 'static {
 /// When writes succeeded.
 type Successes = Arc<Mutex<Vec<Instant>>>;
 
-/// The longest pause between two successes around `from`.
-fn longest(successes: &Successes, from: Instant) -> Duration {
-    let mut times = successes.lock().expect("no writer panics").clone();
+/// The longest time without a success, from the last one before `killed` until `end`.
+fn longest(mut times: Vec<Instant>, killed: Instant, end: Instant) -> Duration {
+    // An outage that still lasts has no success behind it.
+    times.push(end);
     times.sort();
-    let before = times.partition_point(|at| *at < from).saturating_sub(1);
+    let before = times.partition_point(|at| *at < killed).saturating_sub(1);
     let pairs = times[before..].windows(2).map(|pair| pair[1] - pair[0]);
-    pairs.max().unwrap_or(WATCH)
+    pairs.max().unwrap_or(end - killed)
 }
 
 /// Prints median and worst.
@@ -75,7 +78,7 @@ pub async fn of(members: &mut impl Members, kills: usize) -> Vec<Duration> {
     let mut gaps = Vec::new();
     for _ in 0..kills {
         let (stop, successes) = (Arc::new(AtomicBool::new(false)), Successes::default());
-        let writers: Vec<_> = (0..CLIENTS)
+        let writers: Vec<_> = (0..TIMEOUTS_MS.len())
             .map(|client| {
                 tokio::spawn(write(members.door(), client, stop.clone(), successes.clone()))
             })
@@ -85,7 +88,9 @@ pub async fn of(members: &mut impl Members, kills: usize) -> Vec<Duration> {
         let killed = Instant::now();
         members.kill(leader);
         tokio::time::sleep(WATCH).await;
-        gaps.push(longest(&successes, killed));
+        let end = Instant::now();
+        let times = successes.lock().expect("no writer panics").clone();
+        gaps.push(longest(times, killed, end));
         members.restart(leader);
         tokio::time::sleep(SETTLE).await;
         stop.store(true, Ordering::Relaxed);
@@ -98,14 +103,16 @@ pub async fn of(members: &mut impl Members, kills: usize) -> Vec<Duration> {
 
 /// One client: writes on a connection until that fails, then goes on to the next member.
 async fn write<D: Door>(door: D, client: usize, stop: Arc<AtomicBool>, successes: Successes) {
-    let (mut nth, mut number) = (client, 0);
+    let timeout = Duration::from_millis(TIMEOUTS_MS[client]);
+    let mut nth = client;
+    let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         nth += 1;
         if let Some(mut connection) = door.connect(nth).await {
             while !stop.load(Ordering::Relaxed) {
                 number += 1;
                 let written = D::write(&mut connection, client, number);
-                if tokio::time::timeout(LIMIT, written).await != Ok(true) {
+                if tokio::time::timeout(timeout, written).await != Ok(true) {
                     break;
                 }
                 successes.lock().expect("no writer panics").push(Instant::now());
@@ -143,8 +150,7 @@ impl Door for Vec<Connector> {
     }
 
     async fn write(connection: &mut Connection, client: usize, number: usize) -> bool {
-        let sent = connection.try_post(&nodes::body("start", client, number)).await;
-        sent.is_ok_and(|answer| !answer.windows(8).any(|part| part == b"\"error\":"))
+        connection.send(nodes::body("start", client, number)).await.is_ok()
     }
 }
 
@@ -177,5 +183,23 @@ impl Door for tokio_rustls::TlsConnector {
 
     async fn write(connection: &mut grpc::Connection, client: usize, number: usize) -> bool {
         connection.call(etcd::PUT, &etcd::put(client, number)).await.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_gap_is_the_longest_pause_around_the_kill() {
+        let zero = Instant::now();
+        let at = |ms: u64| zero + Duration::from_millis(ms);
+        let gap = |successes: &[u64]| {
+            longest(successes.iter().copied().map(at).collect(), at(3_000), at(5_000)).as_millis()
+        };
+        assert_eq!(gap(&[0, 2_990, 4_990, 4_200]), 1_210);
+        // A response that was in flight at the kill does not end the outage.
+        assert_eq!(gap(&[2_990, 3_001]), 1_999);
+        assert_eq!(gap(&[]), 2_000);
     }
 }

@@ -1,8 +1,9 @@
 //! The leanest gRPC client: one HTTP/2 connection over TLS, one call at a time, with etcd's few
 //! messages written out, so that what is measured is the subject.
 
+use crate::window::Client;
 use bytes::Bytes;
-use http::{Method, Request};
+use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -10,10 +11,6 @@ use rustls::pki_types::ServerName;
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-/// Why a call gave nothing.
-#[derive(Debug)]
-pub struct CallFailed;
 
 /// A connection.
 pub struct Connection {
@@ -38,7 +35,7 @@ impl Connection {
     }
 
     /// One unary call; the answer's message.
-    pub async fn call(&mut self, path: &str, message: &[u8]) -> Result<Bytes, CallFailed> {
+    pub async fn call(&mut self, path: &str, message: &[u8]) -> Result<Bytes, String> {
         let mut body = Vec::with_capacity(5 + message.len());
         body.push(0);
         body.extend_from_slice(&(message.len() as u32).to_be_bytes());
@@ -50,16 +47,38 @@ impl Connection {
             .header("te", "trailers")
             .body(Full::new(Bytes::from(body)))
             .expect("a request of known parts");
-        self.sender.ready().await.map_err(|_| CallFailed)?;
-        let answer = self.sender.send_request(request).await.map_err(|_| CallFailed)?;
-        let at_once = answer.headers().get("grpc-status").cloned();
-        let collected = answer.into_body().collect().await.map_err(|_| CallFailed)?;
-        let status = collected.trailers().and_then(|all| all.get("grpc-status").cloned());
-        if status.or(at_once).is_none_or(|status| status != "0") {
-            return Err(CallFailed);
+        let describe = |error: hyper::Error| error.to_string();
+        self.sender.ready().await.map_err(describe)?;
+        let (head, body) = self.sender.send_request(request).await.map_err(describe)?.into_parts();
+        if head.status != StatusCode::OK {
+            return Err(format!("HTTP {}", head.status));
         }
-        let bytes = collected.to_bytes();
-        if bytes.len() < 5 { Err(CallFailed) } else { Ok(bytes.slice(5..)) }
+        let body = body.collect().await.map_err(describe)?;
+        // A response without a message has its status in the headers.
+        check_status(body.trailers().unwrap_or(&head.headers))?;
+        let bytes = body.to_bytes();
+        if bytes.len() < 5 {
+            return Err("the response has no message".to_owned());
+        }
+        Ok(bytes.slice(5..))
+    }
+}
+
+impl Client for Connection {
+    /// The method's path and the message.
+    type Request = (&'static str, Vec<u8>);
+
+    async fn send(&mut self, (path, message): Self::Request) -> Result<(), String> {
+        self.call(path, &message).await.map(drop)
+    }
+}
+
+fn check_status(headers: &HeaderMap) -> Result<(), String> {
+    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    match text("grpc-status") {
+        Some("0") => Ok(()),
+        Some(code) => Err(format!("gRPC status {code}: {}", text("grpc-message").unwrap_or(""))),
+        None => Err("the response has no gRPC status".to_owned()),
     }
 }
 

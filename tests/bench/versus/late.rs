@@ -1,8 +1,8 @@
 //! A node that was away for many jobs: how long it takes to catch up by snapshot and history
 //! ranges, and what the clients of the others notice meanwhile.
 
-use crate::Outcome;
 use crate::nodes::Nodes;
+use crate::window::{Errors, Measurement};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ pub async fn run(nodes: &mut Nodes, jobs: u64) {
     let before = revision(nodes).await;
     let mut looks = Vec::new();
     while revision(nodes).await < before + jobs {
-        looks.push(nodes.run("start", CLIENTS, LOOK).await);
+        looks.push(load(nodes).await);
     }
     let done = revision(nodes).await - before;
     let alone = worst_but_median(&looks);
@@ -32,12 +32,13 @@ pub async fn run(nodes: &mut Nodes, jobs: u64) {
         begun.elapsed().as_secs_f64(),
         alone,
     );
+    Errors::sum(looks.iter().map(|run| &run.errors)).print("tiebeam");
     nodes.restart(away);
     let back = Instant::now();
     let mut looks = Vec::new();
     while !is_whole(nodes, away).await {
         assert!(back.elapsed() < PATIENCE, "node {} does not catch up", 11 + away);
-        looks.push(nodes.run("start", CLIENTS, LOOK).await);
+        looks.push(load(nodes).await);
     }
     let during = worst_but_median(&looks);
     let same = info(nodes).await["term"] == term;
@@ -47,11 +48,17 @@ pub async fn run(nodes: &mut Nodes, jobs: u64) {
         back.elapsed().as_secs_f64(),
         during / alone,
     );
+    Errors::sum(looks.iter().map(|run| &run.errors)).print("tiebeam");
+}
+
+/// Runs without a warm-up, which would hide the calls right after the node's return.
+async fn load(nodes: &Nodes) -> Measurement {
+    nodes.run("start", CLIENTS, Duration::ZERO, LOOK).await
 }
 
 /// The median of the looks' 99th percentiles.
-fn worst_but_median(looks: &[Outcome]) -> f64 {
-    let mut all: Vec<f64> = looks.iter().map(|look| look.p99_ms()).collect();
+fn worst_but_median(looks: &[Measurement]) -> f64 {
+    let mut all: Vec<f64> = looks.iter().map(|look| look.p99_ms).collect();
     all.sort_by(f64::total_cmp);
     all.get(all.len() / 2).copied().unwrap_or(0.0)
 }

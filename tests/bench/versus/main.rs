@@ -3,11 +3,18 @@
 //!
 //! One process drives both, in alternation: as many connections as clients, all to the leader, TLS
 //! for clients and for peers of both, 128-byte values. It prints puts beside modify jobs and
-//! linearizable gets beside volatile reads: rate, p50, p99, and the CPU time that the three
-//! processes spend per operation while the row lasts, which is a fair figure on a machine that
-//! others use too; then how long nobody is served after kill -9 of the leader. etcd is Debian's;
-//! root gets it installed if it is missing.
+//! linearizable gets beside volatile reads, then how long nobody is served after kill -9 of the
+//! leader.
+//!
+//! Rate, p50, p99 and the CPU time of the three processes come from one window, which opens when
+//! all clients are connected and warmed up. Only successes count. Tiebeam writes most job files
+//! after the load: etcd's turn waits for that, and the column `files` has that CPU time per job.
+//! A row shows each system's median round by rate, and the errors of all rounds.
+//!
+//! A fair comparison needs a current etcd 3.5 or newer: pass it with `--etcd`.
 
+#[path = "../backlog.rs"]
+mod backlog;
 #[path = "../client.rs"]
 mod client;
 #[path = "../disk.rs"]
@@ -18,10 +25,13 @@ mod grpc;
 mod late;
 mod nodes;
 mod process;
+#[path = "../window.rs"]
+mod window;
 
 use clap::Parser;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use window::{Errors, Measurement, WARM_UP};
 
 /// What to measure.
 #[derive(Parser)]
@@ -47,6 +57,9 @@ struct Arguments {
     /// Folder for the data of both
     #[arg(long)]
     data: Option<PathBuf>,
+    /// The etcd binary; without it the one in PATH, or Debian's, which root gets installed
+    #[arg(long)]
+    etcd: Option<PathBuf>,
     /// Leave etcd out
     #[arg(long)]
     alone: bool,
@@ -55,50 +68,14 @@ struct Arguments {
     away: u64,
 }
 
-/// What a row came to.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Outcome {
-    per_second: f64,
-    p50_ms: f64,
-    p99_ms: f64,
-    errors: usize,
-    operations: usize,
-    cpu_ms: f64,
-}
-
-impl Outcome {
-    /// The same, with the CPU time that the three processes spent meanwhile: per operation.
-    fn with_cpu(self, spent_ms: u64) -> Outcome {
-        let cpu_ms = spent_ms as f64 / self.operations.max(1) as f64;
-        Outcome { cpu_ms, ..self }
-    }
-
-    /// The 99th percentile, in milliseconds.
-    pub fn p99_ms(&self) -> f64 {
-        self.p99_ms
-    }
-}
-
-/// Sums up the calls of all clients.
-pub fn sum_up(parts: Vec<(Vec<Duration>, usize)>, length: Duration) -> Outcome {
-    let errors = parts.iter().map(|(_, errors)| errors).sum();
-    let mut times: Vec<Duration> = parts.into_iter().flat_map(|(times, _)| times).collect();
-    if times.is_empty() {
-        return Outcome { errors, ..Outcome::default() };
-    }
-    times.sort();
-    let at = |share: f64| {
-        let place = ((times.len() as f64 * share) as usize).min(times.len() - 1);
-        times[place].as_secs_f64() * 1e3
-    };
-    let per_second = times.len() as f64 / length.as_secs_f64();
-    let (p50_ms, p99_ms, operations) = (at(0.5), at(0.99), times.len());
-    Outcome { per_second, p50_ms, p99_ms, errors, operations, cpu_ms: 0.0 }
-}
-
-fn median(mut outcomes: Vec<Outcome>) -> Outcome {
-    outcomes.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
-    outcomes.get(outcomes.len() / 2).copied().unwrap_or_default()
+/// One turn of each system, and the disk's raw rate just before.
+struct Round {
+    disk: disk::Raw,
+    ours: Measurement,
+    /// CPU time per job that the nodes spent on job files after the load.
+    job_files_cpu_ms: f64,
+    /// All zero with `--alone`.
+    etcd: Measurement,
 }
 
 #[tokio::main]
@@ -108,15 +85,18 @@ async fn main() {
     let folder = arguments.data.clone().unwrap_or_else(|| {
         std::env::temp_dir().join(format!("tiebeam-versus-{}", std::process::id()))
     });
+    let mut etcd_program = None;
     if !arguments.alone {
-        etcd::install();
+        let program = etcd::EtcdProgram::find(arguments.etcd.clone());
+        program.print_version();
+        etcd_program = Some(program);
     }
     std::fs::create_dir_all(&folder).expect("the folder can be made");
     let mut ours = nodes::Nodes::start(&folder).await;
     ours.fill(arguments.lines).await;
-    let mut theirs = match arguments.alone {
-        true => None,
-        false => Some(etcd::Etcd::start(&folder).await),
+    let mut theirs = match etcd_program {
+        Some(program) => Some(etcd::Etcd::start(program, &folder).await),
+        None => None,
     };
     println!("idle RSS of our nodes, MB: {:?}", ours.rss_mb());
     println!("idle CPU of our nodes over 10 s, percent: {:?}", ours.idle_cpu().await);
@@ -128,6 +108,7 @@ async fn main() {
     if arguments.kills > 0 {
         gap::print("tiebeam", gap::of(&mut ours, arguments.kills).await);
         if let Some(theirs) = &mut theirs {
+            ours.wait_for_job_files().await;
             gap::print("etcd", gap::of(theirs, arguments.kills).await);
         }
     }
@@ -144,48 +125,63 @@ async fn rows(
     theirs: Option<&etcd::Etcd>,
 ) {
     let length = Duration::from_secs(arguments.seconds);
+    // Also pays for the followers' first password check, which would count as job files.
+    ours.wait_for_job_files().await;
     println!(
-        "row      clients |  ours/s   p50    p99  err |  etcd/s   p50    p99  err | ratio  p50 | \
-         CPU ms/op: ours  etcd ratio | fdatasync/s (p50 us)"
+        "row      clients |  ours/s    p50    p99  err |  etcd/s    p50    p99  err | ratio   p50 \
+         | CPU ms/op: ours  etcd ratio | files | fdatasync/s (p50 us)"
     );
     for load in &arguments.loads {
-        for clients in &arguments.clients {
-            let (mut our, mut their, mut raw) = (Vec::new(), Vec::new(), Vec::new());
+        for &clients in &arguments.clients {
+            let mut rounds = Vec::new();
             for _ in 0..arguments.rounds {
-                raw.push(disk::fdatasync(folder, Duration::from_millis(500)));
-                our.push(ours.run(load, *clients, length).await);
-                if let Some(theirs) = theirs {
-                    their.push(theirs.run(load == "volatile", *clients, length).await);
-                }
+                let disk = disk::fdatasync(folder, Duration::from_millis(500));
+                let our = ours.run(load, clients, WARM_UP, length).await;
+                // The jobs of the warm-up left files to write too.
+                let job_files_cpu_ms =
+                    ours.wait_for_job_files().await as f64 / our.total_successes as f64;
+                let etcd = match theirs {
+                    Some(theirs) => theirs.run(load == "volatile", clients, length).await,
+                    None => Measurement::default(),
+                };
+                rounds.push(Round { disk, ours: our, job_files_cpu_ms, etcd });
             }
-            let (our, their) = (median(our), median(their));
-            raw.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
-            let raw = &raw[raw.len() / 2];
-            println!(
-                "{load:<9} {clients:>6} | {:>7.0} {:>6.2} {:>6.2} {:>3} | {:>7.0} {:>6.2} {:>6.2} \
-                 {:>3} | {:>5.2} {:>5.2} | {:>15.3} {:>5.3} {:>5.2} | {:>6.0} ({:.0})",
-                our.per_second,
-                our.p50_ms,
-                our.p99_ms,
-                our.errors,
-                their.per_second,
-                their.p50_ms,
-                their.p99_ms,
-                their.errors,
-                our.per_second / their.per_second,
-                our.p50_ms / their.p50_ms,
-                our.cpu_ms,
-                their.cpu_ms,
-                our.cpu_ms / their.cpu_ms,
-                raw.per_second,
-                raw.p50_us,
-            );
+            print_row(load, clients, &rounds);
         }
     }
-    let begin = Instant::now();
-    let lag = ours.wait_for_lag().await;
+}
+
+fn median_by(rounds: &[Round], rate: impl Fn(&Round) -> f64) -> &Round {
+    let mut sorted = Vec::from_iter(rounds);
+    sorted.sort_by(|a, b| rate(a).total_cmp(&rate(b)));
+    sorted[sorted.len() / 2]
+}
+
+fn print_row(load: &str, clients: usize, rounds: &[Round]) {
+    let Round { ours, job_files_cpu_ms, .. } = median_by(rounds, |round| round.ours.per_second);
+    let etcd = &median_by(rounds, |round| round.etcd.per_second).etcd;
+    let disk = &median_by(rounds, |round| round.disk.per_second).disk;
+    let our_errors = Errors::sum(rounds.iter().map(|round| &round.ours.errors));
+    let etcd_errors = Errors::sum(rounds.iter().map(|round| &round.etcd.errors));
     println!(
-        "our history's lag: {lag} records {:.1} s after the end",
-        begin.elapsed().as_secs_f64()
+        "{load:<9} {clients:>6} | {:>7.0} {:>6.2} {:>6.2} {:>4} | {:>7.0} {:>6.2} {:>6.2} {:>4} \
+         | {:>5.2} {:>5.2} | {:>15.3} {:>5.3} {:>5.2} | {job_files_cpu_ms:>5.3} | {:>6.0} ({:.0})",
+        ours.per_second,
+        ours.p50_ms,
+        ours.p99_ms,
+        our_errors.count,
+        etcd.per_second,
+        etcd.p50_ms,
+        etcd.p99_ms,
+        etcd_errors.count,
+        ours.per_second / etcd.per_second,
+        ours.p50_ms / etcd.p50_ms,
+        ours.counter_per_call,
+        etcd.counter_per_call,
+        ours.counter_per_call / etcd.counter_per_call,
+        disk.per_second,
+        disk.p50_us,
     );
+    our_errors.print("tiebeam");
+    etcd_errors.print("etcd");
 }

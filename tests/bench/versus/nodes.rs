@@ -1,8 +1,9 @@
 //! Three nodes of Tiebeam.
 
+use crate::backlog;
 use crate::client::{Connection, Connector};
 use crate::process::Process;
-use crate::{Outcome, sum_up};
+use crate::window::{self, Client, Measurement};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -132,7 +133,7 @@ impl Nodes {
         self.processes[nth] = self.spawn(nth);
     }
 
-    /// Fills the configuration with this many lines.
+    /// Fills the configuration with this many lines, and sets the key that reads ask for.
     pub async fn fill(&self, lines: usize) {
         let mut connection = self.leader().await.1;
         let mut services = serde_json::Map::new();
@@ -143,7 +144,9 @@ impl Nodes {
                 json!(format!("value {line} of the configuration"));
         }
         let params = json!({"path": "app/services", "value": services});
-        connection.call("job_exec", json!(["config_set", {"params": params}])).await;
+        let result = connection.call("job_exec", json!(["config_set", {"params": params}])).await;
+        assert_eq!(result["result_code"], 0, "{result}");
+        connection.send(body("exec", 0, 0)).await.expect("the master accepts a change");
     }
 
     /// Resident memory of each, in MB.
@@ -165,50 +168,25 @@ impl Nodes {
         self.processes.iter().map(Process::cpu_ms).sum()
     }
 
-    /// Records that the master's history has not written, after at most a minute.
-    pub async fn wait_for_lag(&self) -> u64 {
-        let begin = Instant::now();
-        loop {
-            let (nth, mut connection) = self.leader().await;
-            let kwargs = json!({"params": {"nid": 11 + nth}, "volatile": true});
-            let info = connection.call("job_exec", json!(["node_info", kwargs])).await;
-            let output = &info["result_output"];
-            let lag = output["history"]["lag_records"].as_u64();
-            let lag = lag.or(output["facts"]["history"]["lag_records"].as_u64()).unwrap_or(0);
-            if lag == 0 || begin.elapsed() > PATIENCE {
-                return lag;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+    /// Waits until all nodes have written their job files. Returns their CPU time meanwhile, in ms.
+    pub async fn wait_for_job_files(&self) -> u64 {
+        let before = self.cpu_ms();
+        backlog::wait(&self.connectors, &self.folder).await;
+        self.cpu_ms() - before
     }
 
-    /// Drives the master with `clients` clients.
-    pub async fn run(&self, load: &str, clients: usize, length: Duration) -> Outcome {
-        let connector = self.connectors[self.leader().await.0].clone();
-        let mut tasks = Vec::new();
-        let before = self.cpu_ms();
-        for client in 0..clients {
-            let (connector, load) = (connector.clone(), load.to_owned());
-            tasks.push(tokio::spawn(async move {
-                let mut connection = connector.connect().await;
-                let (mut times, mut errors) = (Vec::new(), 0);
-                let begin = Instant::now();
-                while begin.elapsed() < length {
-                    let body = body(&load, client, times.len());
-                    let one = Instant::now();
-                    let answer = connection.post(&body).await;
-                    errors += usize::from(answer.windows(8).any(|part| part == b"\"error\":"));
-                    times.push(one.elapsed());
-                }
-                (times, errors)
-            }));
-        }
-        let mut parts = Vec::new();
-        for task in tasks {
-            parts.push(task.await.expect("a client runs to its end"));
-        }
-        let spent = self.cpu_ms() - before;
-        sum_up(parts, length).with_cpu(spent)
+    /// Drives the master with `clients` clients. The counter is CPU time in milliseconds.
+    pub async fn run(
+        &self,
+        load: &str,
+        clients: usize,
+        warm_up: Duration,
+        length: Duration,
+    ) -> Measurement {
+        let connections = self.connectors[self.leader().await.0].connect_all(clients).await;
+        let load = load.to_owned();
+        let request = move |client, number| body(&load, client, number);
+        window::measure(connections, request, warm_up, length, async || self.cpu_ms() as f64).await
     }
 }
 
