@@ -1,15 +1,17 @@
 //! A few crash rounds of each kind; `tiebeam-tests kill`, `power` and `flip` make as many as one
 //! wants.
 
-use tiebeam_tests::crash::{Options, bit_flips, kill_rounds, power, power_rounds};
+use tiebeam_tests::crash::{Options, bit_flips, kill, kill_rounds, power, power_rounds};
 use tiebeam_tests::prerequisites::not_run;
 
 #[test]
 fn nothing_acknowledged_is_lost_or_done_twice_when_the_daemon_is_killed() {
-    let report = kill_rounds(&Options { rounds: 12, number: 11, ..Options::default() });
+    let rounds = kill::ROUNDS_FOR_ALL_POINTS;
+    let report = kill_rounds(&Options { rounds, number: 11, ..Options::default() });
     let report = report.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(report.findings, Vec::<String>::new());
-    assert_eq!(report.rounds, 12);
+    assert_eq!(report.rounds, rounds);
+    assert_eq!(report.by_point.len(), kill::CRASH_POINTS.len(), "{:?}", report.by_point);
 }
 
 #[test]

@@ -43,12 +43,19 @@ impl Drain {
         self.close.child_token()
     }
 
-    /// Spawns a listener, which ends by its [`Drain::close`] signal.
-    pub fn spawn_listener<F>(&self, work: F)
+    /// Spawns a listener, which ends by its [`Drain::close`] signal. The returned token is
+    /// cancelled when the task has ended.
+    pub fn spawn_listener<F>(&self, work: F) -> CancellationToken
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.listeners.spawn(work);
+        let ended = CancellationToken::new();
+        let guard = ended.clone().drop_guard();
+        self.listeners.spawn(async move {
+            let _guard = guard;
+            work.await;
+        });
+        ended
     }
 
     /// Spawns a connection, which ends some time after [`Drain::stop`].

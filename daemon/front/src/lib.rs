@@ -109,12 +109,25 @@ pub struct Front {
 
 /// A listener that serves. It goes on when this is dropped.
 #[derive(Debug)]
-pub struct Listening(CancellationToken);
+pub struct Listening {
+    close: CancellationToken,
+    ended: CancellationToken,
+}
 
 impl Listening {
     /// Closes this listener; its connections go on.
     pub fn close(&self) {
-        self.0.cancel();
+        self.close.cancel();
+    }
+
+    /// The signal by which this listener is closed on purpose.
+    pub fn closing(&self) -> CancellationToken {
+        self.close.clone()
+    }
+
+    /// Completes when the listener's task has ended, also by a panic.
+    pub fn ended(&self) -> impl Future<Output = ()> + use<> {
+        self.ended.clone().cancelled_owned()
     }
 }
 
@@ -169,8 +182,7 @@ impl Front {
     fn accept(&self, listener: TcpListener, kind: listen::Kind) -> Listening {
         let close = self.shared.drain.close();
         let work = listen::accept(listener, kind, Arc::clone(&self.shared), close.clone());
-        self.shared.drain.spawn_listener(work);
-        Listening(close)
+        Listening { close, ended: self.shared.drain.spawn_listener(work) }
     }
 
     /// Makes the unix socket and serves it.
@@ -183,8 +195,7 @@ impl Front {
         let close = self.shared.drain.close();
         let shared = Arc::clone(&self.shared);
         let work = unix::accept(listener, path.to_owned(), shared, close.clone());
-        self.shared.drain.spawn_listener(work);
-        Ok(Listening(close))
+        Ok(Listening { close, ended: self.shared.drain.spawn_listener(work) })
     }
 
     /// Connections that are open, for the metrics.

@@ -128,10 +128,9 @@ fn spawn(inner: &Inner, place: &Place, nonce: &str) -> Result<Child, HostError> 
         .stdout(Stdio::piped())
         .stderr(words);
     #[cfg(feature = "crash-points")]
-    command.envs(
-        std::env::var_os(tiebeamd_store::crash::CRASH_AT)
-            .map(|at| (tiebeamd_store::crash::CRASH_AT, at)),
-    );
+    for name in tiebeamd_store::crash::VARIABLES {
+        command.envs(std::env::var_os(name).map(|value| (name, value)));
+    }
     command.spawn().map_err(|source| HostError::Spawn { program: inner.shim.clone(), source })
 }
 

@@ -54,7 +54,8 @@ impl Probe {
     pub fn new(program: PathBuf, data: &Path) -> Probe {
         let (orders, taken) = mpsc::channel(1);
         let is_stuck = Arc::new(Notify::new());
-        tokio::spawn(keep(program, data.join(FOLDER), taken, is_stuck.clone()));
+        let task = keep(program, data.join(FOLDER), taken, is_stuck.clone());
+        tokio::spawn(crate::state::supervisor::stop_on_panic("probe", task));
         Probe { orders, is_stuck, room: Semaphore::new(SURVEYS_MAX), numbers: AtomicU64::new(0) }
     }
 

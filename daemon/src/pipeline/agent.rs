@@ -6,6 +6,7 @@ use crate::engine::propose::tell_master;
 use crate::home::keys::cluster::random;
 use crate::pipeline::waits::asked_to_stop;
 use crate::pipeline::waits::wait_for_key;
+use crate::state::supervisor;
 use crate::upkeep::outputs::spread;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,7 +41,8 @@ pub async fn tend(engine: Arc<Engine>) {
         let caught_up = engine.cluster.is_caught_up();
         let term = engine.role.borrow().term;
         for tending in lock(&agent).look(&engine.board.state(), caught_up, term) {
-            tokio::spawn(tend_one(engine.clone(), agent.clone(), tending));
+            let task = tend_one(engine.clone(), agent.clone(), tending);
+            tokio::spawn(supervisor::stop_on_panic("command-runner", task));
         }
         tokio::select! {
             _ = due.changed() => {}

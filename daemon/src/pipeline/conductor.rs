@@ -8,6 +8,7 @@ use crate::pipeline::told::told;
 use crate::pipeline::waits::wait_for_key;
 use crate::pipeline::world::{LiveJob, WorldFacts};
 use crate::state::proposer::ProposeError;
+use crate::state::supervisor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tiebeam_core::declaration::Params;
@@ -38,7 +39,10 @@ pub async fn conduct(engine: Arc<Engine>) {
         let round = look(&engine, &conductor);
         for act in round.acts {
             match act {
-                Act::Run(sequence) => spawn(&engine, &conductor, sequence),
+                Act::Run(sequence) => {
+                    tiebeamd_host::crash_point("scheduler.run");
+                    spawn(&engine, &conductor, sequence);
+                }
                 act => propose_act(&engine, &act).await,
             }
         }
@@ -83,14 +87,15 @@ fn now_us(engine: &Engine) -> u64 {
 /// Runs a job's function in a task of its own.
 fn spawn(engine: &Arc<Engine>, conductor: &Shared, sequence: u64) {
     let (engine, conductor) = (engine.clone(), conductor.clone());
-    tokio::spawn(async move {
+    // A panic of the job's own function is caught further in, and only fails that job.
+    tokio::spawn(supervisor::stop_on_panic("job-runner", async move {
         let state = engine.board.state();
         if let Some(job) = state.jobs.get(&sequence) {
             run_to_end(&engine, &state, job).await;
         }
         lock(&conductor).left(sequence);
         engine.board.note_due();
-    });
+    }));
 }
 
 async fn run_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {

@@ -46,7 +46,10 @@ pub async fn settle(engine: Arc<Engine>) {
         if std::mem::replace(&mut read_at, revisions) != revisions {
             debts = debts_of(&state);
         }
-        paying.retain(|debt, _| debts.contains(debt));
+        // A task ends only by a panic, and is started again below.
+        paying.retain(|debt, task: &mut AbortOnDropHandle<()>| {
+            debts.contains(debt) && !task.is_finished()
+        });
         let is_due = |debt: &&Debt| match debt {
             Debt::Return { job, .. } => state.live_job(job).is_none_or(|job| job.has_ended()),
             Debt::Expiry { time, .. } => now >= Some(*time),

@@ -13,6 +13,7 @@ use crate::home::keys::Keys;
 use crate::home::notices::Notices;
 use crate::home::settings::Settings;
 use crate::program::error::NodeError;
+use crate::program::tasks;
 use crate::service::members::Desk;
 use crate::state::board::Board;
 use crate::state::counters::Metrics;
@@ -20,6 +21,7 @@ use crate::state::proposer::{Proposer, Stamp};
 use crate::state::raft::ToRaft;
 use crate::state::role::Role;
 use crate::state::start::{Recovered, Replica, Wiring};
+use crate::state::supervisor;
 use crate::upkeep::certificates::serving;
 use crate::upkeep::members::keeper;
 use crate::upkeep::outputs::spread;
@@ -72,7 +74,8 @@ pub fn assemble(data: PathBuf, identity: Identity, settings: Settings) -> Result
     let board = Arc::new(Board::new(stored.recovered.state().clone()));
     let members = own.meet(&stored.keys, &board)?;
     let parts = own.start(stored, host, board, members)?;
-    tokio::spawn(stop_forgotten(parts.engine.clone(), found));
+    let cleanup = stop_forgotten(parts.engine.clone(), found);
+    tokio::spawn(supervisor::stop_on_panic("command-cleanup", cleanup));
     Ok(parts)
 }
 
@@ -186,7 +189,7 @@ impl Own {
             identity,
         });
         members.desk.open(&engine);
-        tokio::spawn(keeper::note_load(engine.clone(), jobs_waiting));
+        tasks::spawn(&engine, "load", keeper::note_load(engine.clone(), jobs_waiting));
         keeper::report_each_batch(&engine);
         Ok(Parts { engine, replica, history, job_files, raft, alone, peers_end: members.end })
     }

@@ -19,3 +19,4 @@ pub mod offline;
 pub mod recover;
 pub mod restore;
 pub mod run;
+mod tasks;

@@ -12,24 +12,21 @@ use crate::home::identity::Identity;
 use crate::home::keys::Keys;
 use crate::home::last_run;
 use crate::home::settings::Settings;
-use crate::pipeline::{agent, conductor, world};
+use crate::pipeline::world;
 use crate::program::assembly;
 use crate::program::assembly::{Parts, assemble};
 use crate::program::damaged::Damaged;
 use crate::program::error::NodeError;
+use crate::program::tasks;
 use crate::service::clients::Node;
-use crate::state::raft::ToRaft;
-use crate::upkeep::certificates::renewal;
+use crate::state::supervisor;
 use crate::upkeep::certificates::serving;
-use crate::upkeep::members::{catch_up, install, keeper};
-use crate::upkeep::outputs;
-use crate::upkeep::{events, publish, retention, tell};
+use crate::upkeep::members::keeper;
+use crate::upkeep::tell;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 use tiebeam_core::member::RaftId;
 use tiebeam_core::told::Seen;
@@ -42,10 +39,6 @@ use tokio::sync::watch;
 
 /// The unix socket below the data folder.
 pub const SOCKET: &str = "tiebeam.sock";
-/// How often the room on the disk is measured.
-const MEASURE_EVERY: Duration = Duration::from_secs(1);
-/// Pause before a snapshot that could not be written is tried again.
-const SNAPSHOT_AGAIN: Duration = Duration::from_secs(10);
 /// Longest wait for a first leader at the start, and then for one more entry to be applied.
 const FIRST_LEADER_WAIT: Duration = Duration::from_secs(10);
 /// Time for blocking work that is under way when all else has stopped.
@@ -120,10 +113,9 @@ async fn serve(
     serve_images(&engine).await?;
     let listening = listen(&engine.data, &settings, &engine.tls, &front).await?;
     tell_of_the_start(&engine);
-    spawn_tasks(&engine, &parts.raft);
-    tokio::spawn(serving::follow(engine.clone(), ssl_revision));
+    tasks::spawn_all(&engine, &parts.raft, ssl_revision);
     notify("READY=1");
-    tokio::spawn(tell_status(engine.clone()));
+    tasks::spawn(&engine, "systemd-status", tell_status(engine.clone()));
     tracing::info!(
         // Scripts wait for this line: the name in it stays, wherever the code is.
         target: "tiebeamd::node",
@@ -311,6 +303,9 @@ async fn listen(
     let socket = data.join(SOCKET);
     listening.push(front.serve_unix(&socket).map_err(NodeError::Front)?);
     share_socket(&settings.unix_socket.group, data, &socket);
+    for listener in &listening {
+        tokio::spawn(supervisor::run_until("listener", listener.closing(), listener.ended()));
+    }
     Ok(listening)
 }
 
@@ -325,54 +320,6 @@ fn share_socket(group: &str, data: &Path, socket: &Path) {
         .and_then(|()| std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o710)));
     if let Err(error) = shared {
         tracing::warn!(group = group.name, %error, "the socket stays with the daemon's group");
-    }
-}
-
-fn spawn_tasks(engine: &Arc<Engine>, raft: &Sender<ToRaft>) {
-    tokio::spawn(keeper::catch_up(engine.clone()));
-    tokio::spawn(keeper::keep(engine.clone(), raft.clone()));
-    tokio::spawn(keeper::tell_histories(engine.clone(), raft.clone()));
-    tokio::spawn(catch_up::from_members(engine.clone()));
-    tokio::spawn(outputs::tend::tend(engine.clone()));
-    tokio::spawn(keeper::ask_facts(engine.clone()));
-    tokio::spawn(renewal::keep(engine.clone()));
-    tokio::spawn(install::fetch_snapshots(
-        engine.cluster.clone(),
-        engine.data.clone(),
-        raft.clone(),
-        engine.stop.clone(),
-    ));
-    tokio::spawn(conductor::conduct(engine.clone()));
-    tokio::spawn(agent::tend(engine.clone()));
-    tokio::spawn(agent::sweep(engine.clone()));
-    tokio::spawn(publish::publish(engine.clone()));
-    tokio::spawn(tell::keep(engine.clone()));
-    tokio::spawn(events::watch(engine.clone()));
-    tokio::spawn(measure_space(engine.clone()));
-    tokio::spawn(retention::watch(engine.clone()));
-    tokio::spawn(crate::upkeep::feeds::send(engine.clone()));
-    tokio::spawn(crate::upkeep::images::tend(engine.clone()));
-    tokio::spawn(crate::pipeline::owed::settle(engine.clone()));
-}
-
-async fn measure_space(engine: Arc<Engine>) {
-    loop {
-        let disk = engine.settings.load().disk.clone();
-        let given_back = engine.space.measure(&disk);
-        engine.metrics.short_of_room.store(!engine.space.is_enough(), Ordering::Relaxed);
-        let missing = engine.metrics.snapshot_missing.tried();
-        if given_back || missing.is_some_and(|ago| ago >= SNAPSHOT_AGAIN) {
-            // The log before a snapshot can go.
-            engine.proposer.take_snapshot();
-        }
-        if given_back {
-            // Whoever has room should be the master.
-            engine.proposer.transfer(None);
-        }
-        tokio::select! {
-            () = tokio::time::sleep(MEASURE_EVERY) => {}
-            () = engine.stop.cancelled() => return,
-        }
     }
 }
 
@@ -459,7 +406,7 @@ async fn serve_images(engine: &Arc<Engine>) -> Result<(), NodeError> {
     let Some(address) = engine.settings.load().images.listen else { return Ok(()) };
     let bound = TcpListener::bind(address).await;
     let listener = bound.map_err(|error| NodeError::Listen(address, error))?;
-    tokio::spawn(crate::service::images::serve(engine.clone(), listener));
+    tasks::spawn(engine, "image-listener", crate::service::images::serve(engine.clone(), listener));
     Ok(())
 }
 

@@ -20,6 +20,7 @@ pub mod raft;
 pub mod role;
 pub mod snapshot;
 pub mod start;
+pub mod supervisor;
 
 use crate::home::last_run;
 use std::io::Write;
@@ -69,15 +70,19 @@ pub enum ToApply {
 #[error("{0}")]
 struct Panicked(String);
 
+impl From<Box<dyn std::any::Any + Send>> for Panicked {
+    fn from(panic: Box<dyn std::any::Any + Send>) -> Panicked {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        Panicked(text.unwrap_or("it panicked").to_owned())
+    }
+}
+
 /// Does what this node cannot be without: a panic in it ends the process, and not only a thread
 /// that all others would wait for. `what` says what failed.
 pub fn or_stop<T>(what: impl FnOnce() -> String, work: impl FnOnce() -> T) -> T {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        let why = Panicked(text.unwrap_or("it panicked").to_owned());
-        stop_the_node(&what(), &why)
-    })
+    catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|panic| stop_the_node(&what(), &Panicked::from(panic)))
 }
 
 /// Tells the other members why this node ends.

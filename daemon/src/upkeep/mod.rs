@@ -4,6 +4,7 @@
 //! (`health`).
 
 pub mod certificates;
+pub mod disk_space;
 pub mod events;
 pub mod feeds;
 pub mod health;

@@ -1,16 +1,24 @@
-//! Named crash points: places at which a test kills the process it is in.
+//! Named crash points: places at which a test kills the process.
 //!
-//! Owns one function. It does nothing unless the crate is built with the feature `crash-points`;
-//! a released daemon cannot be stopped by its environment. Called by the shell wherever the order
-//! of a write and an effect matters.
+//! They do nothing unless the crate is built with the feature `crash-points`, so a released daemon
+//! cannot be stopped by its environment. They stand wherever the order of a write and an effect
+//! matters.
 
-/// The environment variable that names the point at which to die, and at which pass if not the
-/// first: `log.sync.before@17`.
+/// Names the point, and the pass if it is not the first: `log.sync.before@17`.
 #[cfg(feature = "crash-points")]
-pub const CRASH_AT: &str = "TIEBEAM_CRASH_AT";
+const CRASH_AT: &str = "TIEBEAM_CRASH_AT";
+/// With the value `panic`, the point panics instead of killing the process.
+#[cfg(feature = "crash-points")]
+const CRASH_BY: &str = "TIEBEAM_CRASH_BY";
+/// Names a file that is created when the point is hit. A test has no other view of a shim's end.
+#[cfg(feature = "crash-points")]
+const CRASH_MARK: &str = "TIEBEAM_CRASH_MARK";
 
-/// Dies by SIGKILL, as a process does in a crash, if the environment names this point and this
-/// pass.
+/// The variables that a child process needs to have crash points, too.
+#[cfg(feature = "crash-points")]
+pub const VARIABLES: [&str; 3] = [CRASH_AT, CRASH_BY, CRASH_MARK];
+
+/// Dies by SIGKILL, as a process does in a crash, if the environment names this point and pass.
 #[cfg(feature = "crash-points")]
 pub fn crash_point(name: &str) {
     use nix::sys::signal::{Signal, kill};
@@ -20,11 +28,17 @@ pub fn crash_point(name: &str) {
     let at = at.to_string_lossy();
     let (point, pass) = at.split_once('@').unwrap_or((&at, "1"));
     // Only the named point counts, so its passes have one counter.
-    if point == name && pass.parse() == Ok(PASSES.fetch_add(1, Ordering::Relaxed) + 1) {
-        let _ = kill(nix::unistd::getpid(), Signal::SIGKILL);
-        // The signal is delivered before kill returns; this is for the type checker's peace only.
-        std::process::abort();
+    if point != name || pass.parse() != Ok(PASSES.fetch_add(1, Ordering::Relaxed) + 1) {
+        return;
     }
+    if let Some(mark) = std::env::var_os(CRASH_MARK) {
+        let _ = std::fs::File::create(mark);
+    }
+    if std::env::var_os(CRASH_BY).is_some_and(|by| by == "panic") {
+        panic!("planted at {name}");
+    }
+    let _ = kill(nix::unistd::getpid(), Signal::SIGKILL);
+    std::process::abort();
 }
 
 /// Does nothing: this build has no crash points.

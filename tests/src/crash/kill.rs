@@ -1,8 +1,8 @@
 //! Rounds of killing: load, SIGKILL at a random moment, start, compare everything.
 //!
 //! A third of the rounds each kill the daemon alone, the daemon with its exec-shims, and the
-//! whole cgroup. Where the daemon was built with crash points, a part of the rounds lets it (or a
-//! shim) die at one of them instead; and in some rounds the daemon is killed a second time while
+//! whole cgroup. In every other round the daemon or a shim dies at a crash point first; the points
+//! take turns, and each has to be hit. In some rounds the daemon is killed a second time while
 //! it starts. SIGKILL keeps the page cache: what is tested is the order of writes and effects,
 //! not the disk; that is what [`super::power`] is for.
 
@@ -16,16 +16,18 @@ use std::time::{Duration, Instant};
 
 /// Rounds between two verifications of the whole chain.
 const VERIFY_EVERY: u32 = 100;
-/// One round of so many uses a crash point, where there are any.
-const CRASH_POINT_EVERY: u64 = 5;
+/// One round of so many uses a crash point.
+const CRASH_POINT_EVERY: u32 = 2;
+/// Rounds after which every crash point has had its turn.
+pub const ROUNDS_FOR_ALL_POINTS: u32 = CRASH_POINT_EVERY * CRASH_POINTS.len() as u32;
 /// One round of so many kills the daemon again while it starts.
 const TWICE_EVERY: u64 = 8;
-/// How long a round waits for a crash point that may never be reached.
-const CRASH_WAIT: Duration = Duration::from_millis(300);
+/// Deadline for the load to reach a crash point.
+const CRASH_WAIT: Duration = Duration::from_secs(60);
 
-/// The daemon's crash points that a round reaches, with how often they are passed in a round at
-/// most: the round dies at one of these passes.
-const DAEMON_POINTS: [(&str, u64); 7] = [
+/// The crash points that the load reaches, each with the latest pass at which a round dies.
+/// A shim passes each of its points once.
+pub const CRASH_POINTS: [(&str, u64); 11] = [
     ("log.write.before", 60),
     ("log.write.after", 60),
     ("log.sync.before", 60),
@@ -33,11 +35,11 @@ const DAEMON_POINTS: [(&str, u64); 7] = [
     ("command.intent", 4),
     ("command.spawned", 4),
     ("command.ordered", 4),
+    ("shim.running", 1),
+    ("shim.spawned", 1),
+    ("shim.ending", 1),
+    ("shim.ended", 1),
 ];
-/// How many of them are passed without commands.
-const LOG_POINTS: usize = 4;
-/// The crash points of a shim; each shim passes each once.
-const SHIM_POINTS: [&str; 4] = ["shim.running", "shim.spawned", "shim.ending", "shim.ended"];
 
 /// Who dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,8 +75,8 @@ pub struct Report {
     pub rounds: u32,
     /// Rounds by who died, with their counts.
     pub by_victim: BTreeMap<&'static str, (u32, Tally)>,
-    /// Rounds by crash point.
-    pub by_point: BTreeMap<String, u32>,
+    /// Rounds by the crash point that was hit.
+    pub by_point: BTreeMap<&'static str, u32>,
     /// Rounds in which the daemon was killed again while it started.
     pub twice: u32,
     /// From start to the first answer of a logged-in user.
@@ -118,7 +120,8 @@ impl Report {
                 tally.doubtful_ran
             );
         }
-        println!("crash points: {:?}; killed again while starting: {}", self.by_point, self.twice);
+        println!("crash points hit: {:?}", self.by_point);
+        println!("killed again while starting: {}", self.twice);
         println!("start to first answer: {}", self.start);
         println!("  first quarter: {}", self.start_ends[0]);
         println!("  last quarter: {}", self.start_ends[1]);
@@ -140,20 +143,21 @@ pub fn kill_rounds(options: &Options) -> Result<Report, Failure> {
 struct Kills<'a> {
     options: &'a Options,
     ground: Ground,
-    points: bool,
     report: Report,
 }
 
 async fn kill(options: &Options) -> Result<Report, Failure> {
     let begun = Instant::now();
+    if !subject::has_crash_points(&subject::program(options)?) {
+        return Err("tiebeamd has no crash points: build it with `tests/run build`".into());
+    }
     let mut subject = Subject::new("kill", options)?;
     subject.init()?;
     first_answer(&mut subject).await?;
     let ledger = Ledger::open(&subject.rpc()?, subject.marks.clone()).await?;
-    let points = subject::has_crash_points(&subject::program(options)?);
     let report = Report { seed: options.seed, killing: subject.killing(), ..Report::default() };
     let ground = Ground { subject, ledger, dice: Dice::new(options.seed) };
-    let mut kills = Kills { options, ground, points, report };
+    let mut kills = Kills { options, ground, report };
     kills.report.rounds = rounds::run(&mut kills, options).await?;
     kills.finish().await?;
     kills.report.took = begun.elapsed();
@@ -204,8 +208,10 @@ impl Rounds for Kills<'_> {
 impl Kills<'_> {
     /// One round's load, and its end.
     async fn load_and_kill(&mut self, round: u32, victim: Victim) -> Result<Vec<Call>, Failure> {
-        let commands = victim == Victim::Shims || (round / 3).is_multiple_of(3);
-        let point = self.arm(commands).await?;
+        let point = self.arm(round).await?;
+        let commands = victim == Victim::Shims
+            || (round / 3).is_multiple_of(3)
+            || point.is_some_and(|point| !point.starts_with("log."));
         let marks = commands.then(|| self.ground.subject.marks.clone());
         let load = self.ground.load(&format!("r{round}"), marks)?;
         tokio::time::sleep(self.ground.dice.millis(10, 260)).await;
@@ -225,35 +231,30 @@ impl Kills<'_> {
     }
 
     /// In some rounds: starts the daemon once more, with a crash point in its environment.
-    async fn arm(&mut self, commands: bool) -> Result<Option<String>, Failure> {
-        if !self.points || self.ground.dice.below(CRASH_POINT_EVERY) != 0 {
+    async fn arm(&mut self, round: u32) -> Result<Option<&'static str>, Failure> {
+        if !round.is_multiple_of(CRASH_POINT_EVERY) {
             return Ok(None);
         }
-        let known = if commands { DAEMON_POINTS.len() + SHIM_POINTS.len() } else { LOG_POINTS };
-        let at = self.ground.dice.below(known as u64) as usize;
-        let point = match DAEMON_POINTS.get(at) {
-            Some((point, passes)) => format!("{point}@{}", 1 + self.ground.dice.below(*passes)),
-            None => SHIM_POINTS[at - DAEMON_POINTS.len()].to_owned(),
-        };
+        let turn = (round / CRASH_POINT_EVERY) as usize;
+        let (point, passes) = CRASH_POINTS[turn % CRASH_POINTS.len()];
+        let pass = 1 + self.ground.dice.below(passes);
         self.ground.subject.kill()?;
         let begun = Instant::now();
-        self.ground.subject.launch(Some(&point))?;
-        // It may die at its point before it answers: then the writers find nobody.
+        self.ground.subject.launch(Some(&format!("{point}@{pass}")))?;
+        // The daemon may die at its point before it answers: then the writers find nobody.
         self.ground.subject.wait_for_answer(begun).await?;
         Ok(Some(point))
     }
 
-    /// Waits a little for the daemon to die at its point; what dies of a shim's is the shim.
-    async fn wait_for_crash(&mut self, point: String) -> Result<(), Failure> {
+    async fn wait_for_crash(&mut self, point: &'static str) -> Result<(), Failure> {
         let begun = Instant::now();
-        let is_daemons = !point.starts_with("shim.");
-        while is_daemons && begun.elapsed() < CRASH_WAIT && self.ground.subject.runs()? {
+        while !self.ground.subject.has_hit_crash_point() {
+            if begun.elapsed() > CRASH_WAIT {
+                return Err(format!("the crash point {point} was not hit").into());
+            }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let reached = !is_daemons || !self.ground.subject.runs()?;
-        let name = point.split('@').next().unwrap_or_default();
-        let name = if reached { name.to_owned() } else { format!("{name} (not reached)") };
-        *self.report.by_point.entry(name).or_default() += 1;
+        *self.report.by_point.entry(point).or_default() += 1;
         Ok(())
     }
 

@@ -68,8 +68,7 @@ pub fn program(options: &Options) -> Result<PathBuf, Failure> {
 
 /// Whether a program has crash points: a build without the feature does not know their variable.
 pub fn has_crash_points(program: &Path) -> bool {
-    let name = concat!("TIEBEAM", "_CRASH_AT").as_bytes();
-    fs::read(program).is_ok_and(|bytes| bytes.windows(name.len()).any(|window| window == name))
+    fs::read(program).is_ok_and(|bytes| memchr::memmem::find(&bytes, b"TIEBEAM_CRASH_AT").is_some())
 }
 
 /// An address of this process and this run: 127.7.x.y by the process id, so that runs of several
@@ -146,6 +145,15 @@ impl Subject {
         self.child.as_ref().map(Child::id)
     }
 
+    fn crash_mark(&self) -> PathBuf {
+        self.folder.join("crash-point-hit")
+    }
+
+    /// Whether the daemon or one of its shims has hit the crash point that was named last.
+    pub fn has_hit_crash_point(&self) -> bool {
+        self.crash_mark().exists()
+    }
+
     /// Starts the daemon and does not wait. `crash_at` names a crash point.
     ///
     /// # Errors
@@ -168,7 +176,10 @@ impl Subject {
         // The images of the power rounds are small.
         command.env("TIEBEAMD_DISK_FREE_BYTES_MIN", "1MiB");
         command.env("TIEBEAMD_DISK_FREE_PERCENT_MIN", "1");
-        command.envs(crash_at.map(|point| ("TIEBEAM_CRASH_AT", point)));
+        if let Some(point) = crash_at {
+            let _ = fs::remove_file(self.crash_mark());
+            command.env("TIEBEAM_CRASH_AT", point).env("TIEBEAM_CRASH_MARK", self.crash_mark());
+        }
         command.stdin(Stdio::null()).stdout(words.try_clone()?).stderr(words);
         self.child = Some(command.spawn()?);
         Ok(())
@@ -292,7 +303,11 @@ impl Subject {
             None => {
                 self.signal_daemon("STOP");
                 let mut family = processes::family(self.pid(), &self.data);
+                let begun = Instant::now();
                 while !family.is_empty() {
+                    if begun.elapsed() > START_WAIT {
+                        return Err(format!("these processes do not die: {family:?}").into());
+                    }
                     processes::signal("KILL", &family);
                     self.kill()?;
                     family = processes::family(None, &self.data);

@@ -331,7 +331,8 @@ impl Shared {
             }
         }
         for link in new {
-            self.streams.spawn(stream::keep(Arc::clone(self), link));
+            let task = stream::keep(Arc::clone(self), link);
+            self.streams.spawn(crate::state::supervisor::stop_on_panic("peer-stream", task));
         }
     }
 

@@ -48,7 +48,9 @@ pub async fn send(engine: Arc<Engine>) {
         running.retain(|name, _| section.is_some() && state.config.at(&[SECTION, name]).is_some());
         for (name, entry) in section.into_iter().flat_map(|all| all.iter()) {
             let Running { sent, task } = running.entry(name.to_string()).or_default();
-            if task.as_ref().is_none_or(|(revision, _)| *revision != entry.revision()) {
+            // A sender formats users' text, so its panic restarts the sender and not the node.
+            task.take_if(|(revision, work)| *revision != entry.revision() || work.is_finished());
+            if task.is_none() {
                 sent.fetch_max(state.cursor_of(name), Relaxed);
                 let work =
                     tokio::spawn(keep_sending(engine.clone(), name.to_string(), sent.clone()));
