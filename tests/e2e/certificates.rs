@@ -1,8 +1,8 @@
 //! Certificates: one that is replaced while a connection is open, and those of clients.
 
-use super::draining::eventually;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use serde_json::{Value, json};
+use tiebeam_testkit::eventually;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode, Wire};
 
@@ -127,8 +127,7 @@ fn a_certificate_that_would_lock_clients_out_is_refused() {
     }
     assert_eq!(node.connect().shown, shown, "the former one is served");
     assert_eq!(node.output("cluster_info", json!({}))["revision"], 1);
-    // Nobody can tell whether a client that has the authority gets from there to the certificate.
-    let end = node.exec("cert_update", json!({"cert": cert, "key": key}));
+    let end = node.exec("cert_update", json!({"cert": cert, "key": key, "verify_cert": true}));
     assert_eq!(end["result_name"], "FAILED", "{end}");
     let text = end["result_desc"].as_str().expect("a text");
     assert!(text.contains("issued by CN=authority of a test") && text.contains("fullchain"));
@@ -137,6 +136,31 @@ fn a_certificate_that_would_lock_clients_out_is_refused() {
     let end = node.exec("cert_update", sure);
     assert_eq!(end["result_name"], "OK", "{end}");
     assert!(end["result_warnings"].to_string().contains("ca.crt"), "{end}");
+}
+
+#[test]
+fn a_certificate_without_its_issuer_is_taken_and_is_a_problem_until_the_issuer_is_given() {
+    let node = TestNode::start(Options::default());
+    let authority = Authority::new();
+    let (cert, key) = authority.for_node(&node);
+    // The unix socket works whichever certificate is served.
+    let mut socket = Wire::unix(&node.socket()).expect("a connection");
+    let problems = || {
+        let mut socket = Wire::unix(&node.socket()).expect("a connection");
+        let reply = socket.request("GET", "/health/ready", &node.admin(), &[], b"");
+        reply.expect("an answer").json()["problems"].to_string()
+    };
+    let mut update = |params: serde_json::Value| {
+        let call = json!(["cert_update", {"params": params}]);
+        let end = socket.call(&node.admin(), "job_exec", call).expect("a result");
+        assert_eq!(end["result_name"], "OK", "{end}");
+        end["result_warnings"].to_string()
+    };
+    let issuer = "issued by CN=authority of a test";
+    assert!(update(json!({"cert": cert, "key": key})).contains(issuer));
+    assert!(problems().contains(issuer), "{}", problems());
+    assert!(!update(json!({"cert": cert, "key": key, "ca": authority.pem})).contains(issuer));
+    assert!(!problems().contains(issuer), "{}", problems());
 }
 
 #[test]

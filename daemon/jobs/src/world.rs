@@ -123,8 +123,9 @@ pub struct CertificateOffer {
     pub ca: Option<String>,
     /// Hosts of the members' advertised addresses, all of which it must cover.
     pub names: Vec<String>,
-    /// Whether the chain is checked against `ca` or the cluster's authority.
-    pub verify: bool,
+    /// Whether the chain is checked against `ca` or the cluster's authority. `None` checks the
+    /// chain, and only warns if the issuer's certificate is missing.
+    pub verify: Option<bool>,
     /// Whether names may be missing.
     pub force: bool,
 }

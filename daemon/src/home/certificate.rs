@@ -169,7 +169,7 @@ pub fn is_user_name(name: &str) -> bool {
 
 impl Summary {
     /// Whether nobody else issued it.
-    fn signed_itself(&self) -> bool {
+    pub fn signed_itself(&self) -> bool {
         self.subject == self.issuer
     }
 

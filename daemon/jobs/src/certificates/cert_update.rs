@@ -25,7 +25,11 @@ pub(crate) static JOB: Job = Job {
             Param::must("key", Type::Text, "private key, PEM").secret(Secrecy::Secret),
             Param::must("cert", Type::Text, "certificate, then its chain, PEM; one is fine"),
             Param::may("ca", Type::Text, "authority that it leads to, PEM"),
-            Param::may("verify_cert", Type::Bool, "false: the chain is not checked; true"),
+            Param::may(
+                "verify_cert",
+                Type::Bool,
+                "true: refuse a certificate whose issuer is missing; false: check no chain",
+            ),
             Param::may("force", Type::Bool, "true: take it although names are missing; false"),
         ],
         examples: &[r#"{"key": "-----BEGIN PRIVATE KEY-----\n…",
@@ -56,7 +60,7 @@ async fn cert_update(run: Run) -> Result<Value, JobError> {
         cert: text("cert"),
         ca: run.text("ca").map(str::to_owned),
         names: hosts(&run),
-        verify: run.flag("verify_cert", true),
+        verify: run.params().get("verify_cert").and_then(Value::as_bool),
         force: run.flag("force", false),
     };
     let checked = run.world().check_certificate(&offer)?;

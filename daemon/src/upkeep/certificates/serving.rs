@@ -210,7 +210,7 @@ pub fn check(engine: &Engine, offer: &CertificateOffer) -> Result<CheckedCertifi
         JobError::Failed(match error {
             CertError::Issuer { .. } => format!(
                 "{text}; put the whole chain into `cert` (fullchain.pem), or its authority into \
-                 `ca`; verify_cert: false takes it as it is"
+                 `ca`; without `verify_cert` it is taken, with a warning"
             ),
             _ => text,
         })
@@ -219,23 +219,44 @@ pub fn check(engine: &Engine, offer: &CertificateOffer) -> Result<CheckedCertifi
     let check =
         |anchor| certificate::check_server_certificate(&key, &chain, anchor, names, force, now);
     let anchor = match (offer.verify, &offer.ca) {
-        (false, _) => Anchor::Unchecked,
-        (true, Some(ca)) => Anchor::Authority(ca),
-        (true, None) => Anchor::Last,
+        (Some(false), _) => Anchor::Unchecked,
+        (_, Some(ca)) => Anchor::Authority(ca),
+        (_, None) => Anchor::Last,
     };
     let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
     let of_own = own_ca.as_deref().map(|ca| check(Anchor::Authority(ca)));
     let is_own = matches!(of_own, Some(Ok(_)));
-    match check(anchor) {
-        // Every client has this one's authority.
-        Err(CertError::Issuer { .. }) if is_own => check(Anchor::Unchecked),
+    let summary = match check(anchor) {
+        Err(CertError::Issuer { .. }) if is_own || offer.verify.is_none() => {
+            check(Anchor::Unchecked)
+        }
         checked => checked,
+    };
+    let summary = summary.map_err(refused)?;
+    let mut warnings = Vec::new();
+    if !is_own {
+        warnings.push(FOREIGN.to_owned());
     }
-    .map_err(refused)
-    .map(|summary| {
-        let warnings = if is_own { Vec::new() } else { vec![FOREIGN.to_owned()] };
-        CheckedCertificate { facts: describe(&summary), warnings, chain: chain.clone() }
-    })
+    warnings.extend(missing_issuer(engine, &chain, offer.ca.as_deref()));
+    Ok(CheckedCertificate { facts: describe(&summary), warnings, chain })
+}
+
+/// The warning for a certificate that comes without its issuer's. Clients have the cluster's CA
+/// certificate, so a certificate of that CA needs none.
+fn missing_issuer(engine: &Engine, chain: &str, authority: Option<&str>) -> Option<String> {
+    let certificates = certificate::summaries_from_pem(chain).ok()?;
+    let [leaf] = &certificates[..] else { return None };
+    let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
+    let is_own = own_ca.as_deref().and_then(first_of).is_some_and(|ca| ca.subject == leaf.issuer);
+    if authority.is_some() || leaf.signed_itself() || is_own {
+        return None;
+    }
+    Some(format!(
+        "the certificate `clients` was issued by {}, whose certificate is not in the chain: only \
+         clients that trust this issuer directly accept it; run cert_update with the whole chain \
+         in `cert`, or with the issuer in `ca`",
+        leaf.issuer
+    ))
 }
 
 fn describe(summary: &Summary) -> Value {
@@ -271,7 +292,7 @@ pub fn facts(engine: &Engine) -> Value {
     })
 }
 
-/// Warnings of certificates that end soon, and of one that does not cover all members.
+/// Warnings of certificates that end soon, lack their issuer, or do not cover all members.
 pub fn warnings(engine: &Engine) -> Vec<String> {
     let all = facts(engine);
     let soon = crate::home::clock::wall_now().0 + WARN_DAYS * 86_400 * 1_000_000;
@@ -279,7 +300,11 @@ pub fn warnings(engine: &Engine) -> Vec<String> {
         let until = tiebeam_proto::time::Time::parse(all[name]["not_after"].as_str()?)?;
         (until.0 < soon).then(|| format!("the certificate `{name}` ends at {until}"))
     });
-    ends.chain(uncovered(&engine.board.state())).collect()
+    let state = engine.board.state();
+    let stored = |name| state.config.at(&["ssl"]).and_then(|ssl| ssl.text(name));
+    let issuer =
+        stored("certificate").and_then(|chain| missing_issuer(engine, chain, stored("authority")));
+    ends.chain(issuer).chain(uncovered(&state)).collect()
 }
 
 /// A member that joined after `cert_update`, or was restored at another address: clients refuse it,
