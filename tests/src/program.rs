@@ -100,10 +100,9 @@ fn built(variable: &str, name: &str) -> PathBuf {
         Some(path) => PathBuf::from(path),
         None => profile_folder().join(name),
     };
-    let release = if path.iter().any(|part| part == "release") { " --release" } else { "" };
     assert!(
         path.is_file(),
-        "{} is missing: build it with `cargo build -p {name}{release}`, or set {variable}",
+        "{} is missing: build it with `tests/run build`, or set {variable}",
         path.display()
     );
     path

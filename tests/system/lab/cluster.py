@@ -27,7 +27,7 @@ _claims = []
 
 def program(name):
     """The path of `tiebeamd` or `tiebeam`."""
-    built = Path(os.environ.get("TIEBEAM_BIN_DIR") or Path(__file__).parents[3] / "target/release")
+    built = Path(os.environ.get("TIEBEAM_BIN_DIR") or Path(__file__).parents[3] / "target/quick")
     # For the Rust tests the same variable names the client itself.
     return (built.parent if built.is_file() else built) / name
 

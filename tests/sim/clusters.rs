@@ -1,0 +1,62 @@
+//! Simulated clusters: fixed seeds hold, and a seed repeats its whole run.
+
+use tiebeam_tests::sim::{Pace, Settings, run, script};
+
+/// Seeds of this test; many more are run by the command.
+const SEEDS: u64 = 300;
+
+#[test]
+fn the_first_seeds_hold() {
+    for seed in 0..SEEDS {
+        if let Err(violation) = run(&Settings::alone(seed)).result {
+            panic!("seed {seed}: {violation}");
+        }
+    }
+}
+
+#[test]
+fn a_seed_gives_the_same_run_again() {
+    for seed in [3, 8] {
+        let settings = Settings { trace: true, ..Settings::alone(seed) };
+        let (first, second) = (run(&settings).lines, run(&settings).lines);
+        assert!(first.len() > 100 && first == second, "seed {seed}");
+    }
+}
+
+/// Seeds of the cluster's test, and the seconds that they run: the command runs more, for longer.
+const CLUSTER_SEEDS: u64 = 8;
+const CLUSTER_SECONDS: u64 = 15;
+
+#[test]
+fn the_first_seeds_of_a_cluster_hold() {
+    for seed in 0..CLUSTER_SEEDS {
+        let standard = Settings::standard(seed);
+        let pace = Pace { load_us: CLUSTER_SECONDS * 1_000_000, ..standard.pace.clone() };
+        if let Err(violation) = run(&Settings { pace, ..standard }).result {
+            panic!("seed {seed}: {violation}");
+        }
+    }
+}
+
+#[test]
+fn every_story_is_told_as_it_was() {
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/scripts");
+    let write = std::env::var_os("TIEBEAM_STORIES").is_some_and(|value| value == "write");
+    let mut files: Vec<_> =
+        std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    assert!(files.len() >= 24, "there are {} stories", files.len());
+    let mut changed = Vec::new();
+    for file in files {
+        let text = std::fs::read_to_string(&file).unwrap();
+        let told = script::retell(&text).unwrap_or_else(|why| panic!("{file:?}: {why}"));
+        if told != text {
+            if write {
+                std::fs::write(&file, &told).unwrap();
+            }
+            changed.push(format!("{}:\n{told}", file.display()));
+        }
+    }
+    let hint = "with TIEBEAM_STORIES=write they are written anew";
+    assert!(write || changed.is_empty(), "these stories go otherwise ({hint}):\n{changed:#?}");
+}
