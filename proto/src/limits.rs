@@ -53,3 +53,5 @@ pub const REPLANS_MAX: u32 = 5;
 pub const EVENTS_MAX: usize = 100_000;
 /// Bytes of one configuration value, of the tree, and its depth.
 pub const CONFIG_LIMITS: (usize, usize, usize) = (64 << 10, 4 << 20, 32);
+/// Bytes of a hold's reason: each device's entry has a copy.
+pub const HOLD_WHY_BYTES_MAX: usize = 200;

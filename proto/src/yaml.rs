@@ -11,6 +11,7 @@ mod json;
 mod likely;
 mod plain;
 mod read;
+mod strings;
 mod typed;
 
 pub use plain::plain;

@@ -23,13 +23,14 @@ const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 
 /// What each crate may import of the workspace. A crate without a row fails.
-const IMPORTS: [(&str, &[&str]); 15] = [
+const IMPORTS: [(&str, &[&str]); 16] = [
     ("tiebeam-proto", &[]),
+    ("tiebeam-inventory", &["tiebeam-proto"]),
     ("tiebeam-schema", &[]),
     ("tiebeam-core", &["tiebeam-proto", "tiebeam-schema"]),
     ("tiebeam-replica", &["tiebeam-proto", "tiebeam-core"]),
     ("tiebeam-executor", &["tiebeam-proto", "tiebeam-core"]),
-    ("tiebeam-devices", &["tiebeam-proto", "tiebeam-core"]),
+    ("tiebeam-devices", &["tiebeam-proto", "tiebeam-core", "tiebeam-inventory"]),
     ("tiebeam-jobs", &["tiebeam-proto", "tiebeam-core", "tiebeam-devices"]),
     ("tiebeamd-probe", &["tiebeam-proto", "tiebeam-devices"]),
     ("tiebeamd-front", &["tiebeam-proto"]),
@@ -50,7 +51,7 @@ const IMPORTS: [(&str, &[&str]); 15] = [
             "tiebeamd-probe",
         ],
     ),
-    ("tiebeam", &["tiebeam-proto"]),
+    ("tiebeam", &["tiebeam-proto", "tiebeam-inventory"]),
     (TEST_KIT, &[]),
     (
         "tiebeam-tests",
@@ -78,7 +79,8 @@ const TEST_IMPORTS: [(&str, &[&str]); 1] = [("tiebeamd-store", &["tiebeam"])];
 const TEST_KIT: &str = "tiebeam-testkit";
 
 /// Crates that do no I/O, and what would let them.
-const PURE: [&str; 6] = [
+const PURE: [&str; 7] = [
+    "tiebeam-inventory",
     "tiebeam-devices",
     "tiebeam-proto",
     "tiebeam-schema",

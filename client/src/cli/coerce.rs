@@ -9,6 +9,35 @@ use super::words::{Given, Parameters};
 use crate::description::{JobDescription, Parameter};
 use serde_json::{Map, Value, json};
 
+/// The position of the JSON Schema among a job's details.
+const SCHEMA_AT: usize = 9;
+
+/// Keeps words as they were typed wherever the job wants strings inside a list or map. Returns
+/// warnings for words whose type nothing decides.
+pub fn keep_strings(parameters: &mut Parameters, job: &JobDescription) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, given) in parameters {
+        let Some(declared) = job.parameters.get(name) else { continue };
+        let pointers = string_pointers(job, name, declared);
+        given.keep_strings(&pointers);
+        let is_open = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
+        if is_open && !declared.secret {
+            let found = given.ambiguous_numbers(&pointers);
+            warnings.extend(found.into_iter().map(|warning| format!("`{name}`: {warning}")));
+        }
+    }
+    warnings
+}
+
+fn string_pointers(job: &JobDescription, name: &str, declared: &Parameter) -> Vec<String> {
+    // An older daemon's schema has no `x-strings`.
+    if declared.texts {
+        return vec![String::new()];
+    }
+    let schema = job.details.get(SCHEMA_AT).unwrap_or(&Value::Null);
+    serde_json::from_value(schema["properties"][name]["x-strings"].clone()).unwrap_or_default()
+}
+
 /// The `params` to send.
 ///
 /// # Errors
@@ -26,9 +55,6 @@ pub fn params(given: Parameters, job: &JobDescription) -> Result<Value, Failure>
 }
 
 fn coerced(given: Given, declared: &Parameter, name: &str) -> Result<Value, Failure> {
-    if let (true, Some(texts)) = (declared.texts, &given.texts) {
-        return Ok(texts.clone());
-    }
     let types = &declared.types;
     if given.wrong.is_some() {
         let text = given.text.clone().filter(|_| types.iter().any(|wanted| is_text(wanted)));
@@ -132,16 +158,29 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_a_list_stay_as_they_were_typed() {
-        let words = ["argv:", "[/bin/deploy, 1.10, 60]"].map(str::to_owned);
-        let given = parse_words(&words).unwrap().remove("argv").unwrap();
-        let declared = Parameter { types: vec!["array".into()], ..Parameter::default() };
-        assert_eq!(
-            coerced(given.clone(), &declared, "p").unwrap(),
-            json!(["/bin/deploy", 1.1, 60])
-        );
-        let declared = Parameter { texts: true, ..declared };
-        assert_eq!(coerced(given, &declared, "p").unwrap(), json!(["/bin/deploy", "1.10", "60"]));
+    fn words_stay_as_typed_where_the_schema_wants_strings() {
+        let schema = json!({"properties": {
+            "argv": {"type": "array", "items": {"type": "string"}},
+            "as": {"type": "object", "x-strings": ["/labels"]},
+            "value": {},
+        }});
+        let names = json!({"argv": {}, "as": {}, "value": {}});
+        let details = json!(["", {}, names, {}, [], [], [], "", "", schema]);
+        let job = JobDescription::from_details("job", &details);
+        for (name, word, sent, warnings) in [
+            ("argv", "[/bin/deploy, 1.10, 60]", json!(["/bin/deploy", "1.10", "60"]), 0),
+            ("argv", "010", json!("010"), 0),
+            ("argv", "[1e5]", json!(["1e5"]), 0),
+            ("as", "{labels: {a: 010}, b: 010}", json!({"labels": {"a": "010"}, "b": 8}), 0),
+            ("as", "{labels: {a: 1e5}, b: 1e5}", json!({"labels": {"a": "1e5"}, "b": "1e5"}), 1),
+            ("value", "[1.10, 60]", json!([1.1, 60]), 0),
+            ("value", "1e-3", json!("1e-3"), 1),
+            ("value", "'1e-3'", json!("1e-3"), 0),
+        ] {
+            let mut given = parse_words(&[format!("{name}:"), word.to_owned()]).unwrap();
+            assert_eq!(keep_strings(&mut given, &job).len(), warnings, "{word}");
+            assert_eq!(params(given, &job).unwrap()[name], sent, "{word}");
+        }
     }
 
     #[test]

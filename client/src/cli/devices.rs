@@ -1,5 +1,6 @@
 //! `tiebeam devices`: the table of devices, the worst first.
 
+use super::devices_import::Import;
 use super::exit::Exit;
 use super::failure::Failure;
 use super::screen::{Screen, Tone};
@@ -21,6 +22,11 @@ const NAMED_MAX: usize = 4;
 ///   tiebeam devices 'n[0001-0040]' '!n0007'
 ///   tiebeam devices group:r12 --checks load,df:/scratch -j
 ///   tiebeam devices --where state=hung,off --where 'slurm=~down'
+///
+/// `tiebeam devices import FILE` registers the machines of an inventory: CSV, Ansible, slurm.conf,
+/// ClusterShell, genders, pdsh, hosts or YAML. `-` is standard input.
+///
+///   tiebeam devices import racks.csv --profile r750 --dry-run
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "devices", verbatim_doc_comment)]
 pub struct Devices {
@@ -39,6 +45,8 @@ pub struct Devices {
     /// Take looks that are at most this old; 5 if not given
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u32>,
+    #[command(flatten)]
+    import: Import,
 }
 
 fn condition(text: &str) -> Result<(String, Value), &'static str> {
@@ -49,7 +57,10 @@ fn condition(text: &str) -> Result<(String, Value), &'static str> {
 
 impl Run for Devices {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let Devices { devices, checks, conditions, all, max_age } = self;
+        let Devices { devices, checks, conditions, all, max_age, import } = self;
+        if let Some(file) = import.file(&devices, session)? {
+            return import.run(file, session);
+        }
         let is_overview = !all && devices.is_empty() && checks.is_empty() && conditions.is_empty();
         let filter = serde_json::Map::from_iter(conditions.iter().cloned());
         if filter.len() < conditions.len() {

@@ -8,6 +8,7 @@ use super::failure::Failure;
 use super::words::{Given, Parameters};
 use base64::Engine;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 use tiebeam_proto::limits::BODY_BYTES_MAX;
@@ -21,36 +22,46 @@ pub trait Contents {
     fn read(&mut self, name: &str) -> Result<Vec<u8>, Failure>;
 }
 
-/// The process's files and standard input.
+/// The process's files and standard input. Each is read once, because it may be a pipe.
 #[derive(Debug, Default)]
 pub struct RealContents {
-    stdin: Option<Vec<u8>>,
+    read: BTreeMap<String, Vec<u8>>,
 }
 
 impl Contents for RealContents {
     fn read(&mut self, name: &str) -> Result<Vec<u8>, Failure> {
-        let path = Path::new(name);
-        let unreadable = |source| Failure::File { what: "read", path: path.into(), source };
-        if name == "-" {
-            if let Some(content) = &self.stdin {
-                return Ok(content.clone());
-            }
-            let content = limited(std::io::stdin().lock()).map_err(unreadable)?;
-            self.stdin = Some(content.clone());
-            return Ok(content);
+        if let Some(content) = self.read.get(name) {
+            return Ok(content.clone());
         }
-        std::fs::File::open(path).and_then(limited).map_err(unreadable)
+        let content = read(name, BODY_BYTES_MAX, "a request")?;
+        self.read.insert(name.to_owned(), content.clone());
+        Ok(content)
     }
 }
 
-fn limited(from: impl Read) -> std::io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    from.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut content)?;
-    if content.len() > BODY_BYTES_MAX {
-        let text = format!("it is larger than a request may be ({BODY_BYTES_MAX} bytes)");
-        return Err(std::io::Error::new(std::io::ErrorKind::FileTooLarge, text));
-    }
-    Ok(content)
+/// The bytes of a file; `-` is standard input. `limited` names the thing that `bytes_max` limits.
+///
+/// # Errors
+/// The file cannot be read, or is too large.
+pub fn read(name: &str, bytes_max: usize, limited: &str) -> Result<Vec<u8>, Failure> {
+    let read_all = || {
+        let from: Box<dyn Read> = match name {
+            "-" => Box::new(std::io::stdin().lock()),
+            _ => Box::new(std::fs::File::open(name)?),
+        };
+        let mut content = Vec::new();
+        from.take(bytes_max as u64 + 1).read_to_end(&mut content)?;
+        if content.len() > bytes_max {
+            let text = format!("it is larger than {limited} may be ({bytes_max} bytes)");
+            return Err(std::io::Error::new(std::io::ErrorKind::FileTooLarge, text));
+        }
+        Ok(content)
+    };
+    read_all().map_err(|source| Failure::File {
+        what: "read",
+        path: Path::new(name).into(),
+        source,
+    })
 }
 
 /// Puts contents in place in all values.

@@ -109,11 +109,15 @@ impl Invocation {
     pub fn resolve(&self, session: &mut Session) -> Result<(String, Value), Failure> {
         let (name, _) = self.split()?;
         let mut parameters = self.parameters()?;
-        files::substitute(&mut parameters, &mut RealContents::default())?;
         if parameters.is_empty() {
             return Ok((name.to_owned(), Value::Null));
         }
+        let mut contents = RealContents::default();
+        // A file that cannot be read is reported without a cluster.
+        files::substitute(&mut parameters.clone(), &mut contents)?;
         let job = session.client()?.job_desc(name)?;
+        session.warn(coerce::keep_strings(&mut parameters, &job));
+        files::substitute(&mut parameters, &mut contents)?;
         Ok((name.to_owned(), coerce::params(parameters, &job)?))
     }
 }

@@ -17,6 +17,7 @@ pub mod completion;
 pub mod config;
 pub mod console;
 pub mod devices;
+mod devices_import;
 pub mod exec;
 pub mod exit;
 pub mod facts;

@@ -23,12 +23,16 @@ pub fn output(result: &ResultObject, screen: &Screen) -> String {
     }
 }
 
+/// One warning, with its line end.
+pub fn warning_line(warning: &str, screen: &Screen) -> String {
+    format!("{} {}\n", screen.toned("warning:", Tone::Doubtful), screen.text(warning))
+}
+
 /// What goes to standard error.
 pub fn notes(result: &ResultObject, screen: &Screen) -> String {
     let mut text = String::new();
     for warning in &result.result_warnings {
-        let _ =
-            writeln!(text, "{} {}", screen.toned("warning:", Tone::Doubtful), screen.text(warning));
+        text.push_str(&warning_line(warning, screen));
     }
     if let [first, rest @ ..] = result.result_nodes_pending.as_slice() {
         let mut nodes = first.to_string();

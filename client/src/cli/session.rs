@@ -112,6 +112,14 @@ impl Session {
         let screen = Screen::of_stderr(false);
         tell(&format!("{}\n", screen.text(text)));
     }
+
+    /// Prints warnings on standard error.
+    pub fn warn(&self, warnings: Vec<String>) {
+        let screen = Screen::of_stderr(false);
+        for warning in warnings {
+            tell(&super::outcome::warning_line(&warning, &screen));
+        }
+    }
 }
 
 impl Session {

@@ -19,7 +19,8 @@
 use super::failure::Failure;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_proto::yaml::{self, Content, Node};
+use std::rc::Rc;
+use tiebeam_proto::yaml::{self, Content, Node, Place};
 
 /// A parameter's value.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,8 +29,8 @@ pub struct Given {
     pub value: Value,
     /// A plain scalar as it was typed: `8.10` is the number 8.1, and the text `8.10`.
     pub text: Option<String>,
-    /// A list or map of scalars with all of them as they were typed.
-    pub texts: Option<Value>,
+    /// The value with its spelling, and the text that it was read from.
+    source: Option<(Node, Rc<str>)>,
     /// Why the value cannot be kept as it was typed, unless a text is wanted: a whole number of 25
     /// digits, say.
     pub wrong: Option<String>,
@@ -38,16 +39,30 @@ pub struct Given {
 impl Given {
     /// A value that is no more than that.
     pub fn plain(value: Value) -> Given {
-        Given { value, text: None, texts: None, wrong: None }
+        Given { value, text: None, source: None, wrong: None }
     }
 
-    fn of(node: &Node) -> Given {
-        let (text, texts) = (node.typed().map(str::to_owned), node.texts());
+    fn of(node: Node, source: Rc<str>) -> Given {
+        let text = node.typed().map(str::to_owned);
         let (value, wrong) = match node.to_value() {
             Ok(value) => (value, None),
             Err(error) => (Value::Null, Some(error.to_string())),
         };
-        Given { value, text, texts, wrong }
+        Given { value, text, source: Some((node, source)), wrong }
+    }
+
+    /// Takes the words at and below these JSON pointers as strings, as they were typed.
+    pub fn keep_strings(&mut self, pointers: &[String]) {
+        if let Some((mut node, source)) = self.source.take_if(|_| !pointers.is_empty()) {
+            node.keep_strings(pointers);
+            *self = Given::of(node, source);
+        }
+    }
+
+    /// Warnings for words such as `1e5`, except at and below these JSON pointers.
+    pub fn ambiguous_numbers(&self, strings: &[String]) -> Vec<String> {
+        let warnings = |(node, source): &(Node, Rc<str>)| node.ambiguous_numbers(source, strings);
+        self.source.as_ref().map(warnings).unwrap_or_default()
     }
 
     /// The value, for whoever takes any.
@@ -184,7 +199,7 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<Given, Failure> {
                 "quote a text that begins with a bracket or quote: '\"[a\"'",
             )
         })?;
-        return Ok(node.as_ref().map_or(Given::plain(Value::Null), Given::of));
+        return Ok(node.map_or(Given::plain(Value::Null), |node| Given::of(node, text.into())));
     }
     Ok(scalar(text))
 }
@@ -194,11 +209,14 @@ fn scalar(text: String) -> Given {
     // Numbers and keywords are one word, and an empty word is the empty text.
     let is_word = !text.is_empty() && !text.contains(char::is_whitespace);
     let meaning = if is_word { yaml::plain(&text) } else { Ok(Value::String(text.clone())) };
+    let content = Content::Scalar { value: meaning.clone(), text: text.clone() };
+    let source =
+        Some((Node { place: Place { line: 1, column: 1 }, content }, text.as_str().into()));
     let (value, wrong) = match meaning {
         Ok(value) => (value, None),
         Err(reason) => (Value::Null, Some(reason)),
     };
-    Given { value, text: Some(text), texts: None, wrong }
+    Given { value, text: Some(text), source, wrong }
 }
 
 /// Reads one YAML mapping.
@@ -214,13 +232,16 @@ pub fn parse_yaml(text: &str) -> Result<Parameters, Failure> {
     };
     match yaml::read(text).map_err(|error| bad(error.to_string()))? {
         None => Ok(Parameters::new()),
-        Some(node) => members(&node).ok_or_else(|| bad("it is something else".to_owned())),
+        Some(node) => members(node, text).ok_or_else(|| bad("it is something else".to_owned())),
     }
 }
 
-fn members(node: &Node) -> Option<Parameters> {
-    let Content::Map(members) = &node.content else { return None };
-    Some(members.iter().map(|(name, node)| (name.text.clone(), Given::of(node))).collect())
+fn members(node: Node, source: &str) -> Option<Parameters> {
+    let Content::Map(members) = node.content else { return None };
+    let source = Rc::<str>::from(source);
+    let given =
+        members.into_iter().map(|(name, node)| (name.text, Given::of(node, source.clone())));
+    Some(given.collect())
 }
 
 /// Reads one JSON object.
@@ -230,7 +251,7 @@ fn members(node: &Node) -> Option<Parameters> {
 pub fn parse_json(text: &str) -> Result<Parameters, Failure> {
     let bad = |error: &str| Failure::usage(format!("-A takes a JSON object: {error}"));
     let node = yaml::read_json(text).map_err(|error| bad(&error.to_string()))?;
-    members(&node).ok_or_else(|| bad("this is something else"))
+    members(node, text).ok_or_else(|| bad("this is something else"))
 }
 
 /// Puts further parameters to those that are there.
@@ -277,6 +298,12 @@ mod tests {
         let words: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
         let map = parse_words(&words).unwrap().into_iter().map(|(name, given)| (name, given.value));
         Value::Object(map.collect())
+    }
+
+    fn as_strings(given: &Given) -> Value {
+        let mut given = given.clone();
+        given.keep_strings(&[String::new()]);
+        given.kept("p").unwrap()
     }
 
     #[test]
@@ -351,7 +378,7 @@ mod tests {
             parse_words(&["argv:", "[/bin/deploy,", "1.10,", "True]"].map(str::to_owned)),
             parse_yaml("{n: 5, argv: [/bin/deploy, 1.10, 'True']}"),
         ] {
-            assert_eq!(read.unwrap()["argv"].texts, Some(json!(typed)));
+            assert_eq!(as_strings(&read.unwrap()["argv"]), json!(typed));
         }
     }
 
@@ -361,7 +388,7 @@ mod tests {
         let words = ["a:".to_owned(), long.to_owned(), "b:".to_owned(), format!("[{long}]")];
         let read = parse_words(&words).unwrap();
         assert_eq!(read["a"].text.as_deref(), Some(long));
-        assert_eq!(read["b"].texts, Some(json!([long])));
+        assert_eq!(as_strings(&read["b"]), json!([long]));
         for name in ["a", "b"] {
             let error = read[name].clone().kept(name).unwrap_err().to_string();
             assert!(error.contains(&format!("`{name}`")) && error.contains("64 bits"), "{error}");

@@ -246,6 +246,33 @@ pub fn check_params(
     Ok(params)
 }
 
+/// A warning for each place where a number or boolean arrived in place of a string. The caller's
+/// own reader may have made 8 of `010`. No value is repeated, because it may be a secret.
+pub fn number_warnings(declaration: &Declaration, params: &Params) -> Vec<String> {
+    fn has_number(value: &Value) -> bool {
+        match value {
+            Value::Number(_) | Value::Bool(_) => true,
+            Value::Array(items) => items.iter().any(has_number),
+            Value::Object(members) => members.values().any(has_number),
+            Value::Null | Value::String(_) => false,
+        }
+    }
+    let mut warnings = Vec::new();
+    for param in declaration.params {
+        let Some(value) = params.get(param.name) else { continue };
+        for pointer in param.strings {
+            if value.pointer(pointer).is_some_and(has_number) {
+                warnings.push(format!(
+                    "`{}{pointer}` has a number or boolean where a string belongs; it is taken as \
+                     JSON spells it. Send a string to keep a spelling such as 010 or 2.10",
+                    param.name
+                ));
+            }
+        }
+    }
+    warnings
+}
+
 fn unknown_param(declaration: &Declaration, name: &str) -> RpcError {
     let names: Vec<&str> = declaration.params.iter().map(|param| param.name).collect();
     let hint = if names.is_empty() {

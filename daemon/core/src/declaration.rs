@@ -111,17 +111,28 @@ pub struct Param {
     pub substitutes: &'static [&'static str],
     /// What it means.
     pub about: &'static str,
+    /// JSON pointers into a map's value, at and below which every scalar is a string.
+    pub strings: &'static [&'static str],
 }
 
 impl Param {
     /// A mandatory parameter.
     pub const fn must(name: &'static str, kind: Type, about: &'static str) -> Param {
-        Param { name, kind, mandatory: true, secrecy: Secrecy::Open, substitutes: &[], about }
+        Param { mandatory: true, ..Param::may(name, kind, about) }
     }
 
     /// An optional parameter.
     pub const fn may(name: &'static str, kind: Type, about: &'static str) -> Param {
-        Param { name, kind, mandatory: false, secrecy: Secrecy::Open, substitutes: &[], about }
+        let strings: &[&str] =
+            if matches!(kind, Type::Lines | Type::Texts | Type::TextDict) { &[""] } else { &[] };
+        let secrecy = Secrecy::Open;
+        Param { name, kind, mandatory: false, secrecy, substitutes: &[], about, strings }
+    }
+
+    /// The same with the places of strings in its value; the empty pointer is the whole value.
+    #[must_use]
+    pub const fn strings_at(self, strings: &'static [&'static str]) -> Param {
+        Param { strings, ..self }
     }
 
     /// The same with a secrecy.
@@ -350,6 +361,9 @@ impl Declaration {
             schema["description"] = json!(param.about);
             if param.secrecy != Secrecy::Open {
                 schema["writeOnly"] = json!(true);
+            }
+            if !param.strings.is_empty() {
+                schema["x-strings"] = json!(param.strings);
             }
             properties.insert(param.name.to_owned(), schema);
             if param.mandatory && param.substitutes.is_empty() {

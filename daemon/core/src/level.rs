@@ -24,8 +24,10 @@ pub const ACTS: u32 = 5;
 pub const FIRMWARE: u32 = 6;
 /// From this level on there are feeds, and members restart by a job.
 pub const FEEDS: u32 = 7;
+/// From this level on devices and images have the fields for makers' PDUs and catalogs.
+pub const MAKERS: u32 = 8;
 /// One level more than the newest: that of the build for tests of upgrades.
-pub const NEXT: u32 = FEEDS + 1;
+pub const NEXT: u32 = MAKERS + 1;
 
 /// The newest feature level that this version supports. The feature `next-level` makes a build that
 /// stands for the next version, so that tests can upgrade to it. The shipped program has no such

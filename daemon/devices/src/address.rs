@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
+pub use tiebeam_inventory::name::is_word;
+
 /// Addresses that one discovery tries: a /20.
 pub const SWEPT_MAX: usize = 4096;
 
@@ -61,13 +63,6 @@ impl fmt::Display for Address {
         }
         self.port.map_or(Ok(()), |port| write!(out, ":{port}"))
     }
-}
-
-/// Whether a text has only letters, digits, `-`, `_` and `.`, and begins with neither `-` nor `.`.
-pub fn is_word(text: &str, bytes_max: usize) -> bool {
-    (1..=bytes_max).contains(&text.len())
-        && !text.starts_with(['-', '.'])
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 /// The addresses that networks, ranges and single addresses stand for.

@@ -153,13 +153,29 @@ impl Identity {
             .map(|(name, fact)| (name, fact.as_deref()))
     }
 
-    /// Why `seen` is another machine. A fact that one side lacks proves nothing.
+    /// Why `seen` is another machine. A fact that one side lacks proves nothing. An update of the
+    /// firmware may respell maker and model, so an equal serial number or UUID outweighs those.
     pub fn contradiction(&self, seen: &Identity) -> Option<String> {
-        self.facts().into_iter().zip(seen.facts()).find_map(|((name, noted), (_, seen))| {
-            let (noted, seen) = noted.zip(seen).filter(|(a, b)| !a.eq_ignore_ascii_case(b))?;
-            Some(format!("another machine answers: its {name} is {seen}, not {noted}"))
-        })
+        let mut is_identified = false;
+        for ((name, noted), (_, seen)) in self.facts().into_iter().zip(seen.facts()) {
+            let Some((noted, seen)) = noted.zip(seen) else { continue };
+            let is_unique = matches!(name, "serial" | "uuid");
+            if noted.eq_ignore_ascii_case(seen) {
+                is_identified |= is_unique && !is_placeholder(noted);
+            } else if is_unique || !is_identified {
+                return Some(format!("another machine answers: its {name} is {seen}, not {noted}"));
+            }
+        }
+        None
     }
+}
+
+/// Whether boards leave the factory with this as their serial number or UUID.
+fn is_placeholder(fact: &str) -> bool {
+    let is_repeated = fact.trim_matches(['0', 'f', 'F', 'x', 'X', '-', '.', ' ']).is_empty();
+    // "To be filled by O.E.M.", "Default string" and "N/A" have no digit.
+    let is_prose = !fact.contains(|c: char| c.is_ascii_digit()) && fact.contains([' ', '/']);
+    is_repeated || is_prose || fact.contains("123456789") || fact.starts_with("03000200-0400-0500")
 }
 
 /// The way to a device's BMC.
@@ -244,12 +260,7 @@ pub fn read_fields<T: DeserializeOwned>(fields: &Value) -> Result<T, RpcError> {
 /// # Errors
 /// Names `field`.
 pub fn check_name(field: &str, name: &str) -> Result<(), RpcError> {
-    if ["all", "sinfo"].iter().any(|word| word.eq_ignore_ascii_case(name)) {
-        return Err(RpcError::invalid(field, "`all` and `sinfo` are reserved; take another name"));
-    }
-    let form =
-        "a name has 1 to 63 letters, digits, `-`, `_` and `.`, and begins with no `-` or `.`";
-    if is_word(name, 63) { Ok(()) } else { Err(RpcError::invalid(field, form)) }
+    tiebeam_inventory::name::check(name).map_err(|why| RpcError::invalid(field, why))
 }
 
 impl Entry {
@@ -392,5 +403,37 @@ impl Target {
             text.extend([value.ok_or_else(|| format!("the device has no {key}"))?.as_str(), rest]);
         }
         Ok(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_serial_number_or_uuid_decides_which_machine_it_is() {
+        let identity = |facts: &str| -> Identity {
+            let mut facts = facts.split(',').map(|fact| (!fact.is_empty()).then_some(fact));
+            let mut next = || facts.next().flatten().map(str::to_owned);
+            Identity { maker: next(), model: next(), serial: next(), uuid: next() }
+        };
+        for (noted, seen, is_same) in [
+            ("Acme,X1,S1", "Acme Inc.,X-1,s1", true),
+            ("Acme,X1,,u1", "Acme Inc.,X1,S1,u1", true),
+            ("Acme,X1", "Acme Inc.,X1", false),
+            ("Acme,X1,S1", "Acme,X1,S2", false),
+            ("Acme,X1,S1,u1", "Acme,X1,S1,u2", false),
+            ("Acme,X1,Default string", "Acme,X2,Default string", false),
+            ("Acme,X1,0123456789", "Acme,X2,0123456789", false),
+        ] {
+            assert_eq!(identity(noted).contradiction(&identity(seen)).is_none(), is_same, "{seen}");
+        }
+    }
+
+    #[test]
+    fn the_importer_knows_every_field() {
+        let error = read_fields::<Entry>(&json!({"unknown": 1})).unwrap_err().message;
+        let expected = error.split_once("expected one of").unwrap().1.split('`').skip(1).step_by(2);
+        assert!(expected.eq(tiebeam_inventory::fields::NAMES), "{error}");
     }
 }

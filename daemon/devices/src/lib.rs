@@ -1,7 +1,7 @@
 //! Devices: machines that the cluster looks after and that need not run the daemon.
 //!
 //! The [`registry`] holds each device's [`entry`]; [`select`] and [`hostlist`] choose among the
-//! devices, and [`import`] reads other tools' files. Jobs send an [`order`] to the probe, the
+//! devices. Jobs send an [`order`] to the probe, the
 //! process that talks to devices. The probe answers with a [`cell`] for each [`check`]; [`state`]
 //! and [`table`] draw the conclusions, and [`advice`] names what to do.
 //!
@@ -19,8 +19,6 @@ pub mod condition;
 pub mod entry;
 pub mod firmware;
 pub mod hold;
-pub mod hostlist;
-pub mod import;
 mod ladder;
 pub mod order;
 mod outlet;
@@ -30,8 +28,11 @@ pub mod registry;
 pub mod rung;
 pub mod select;
 pub mod sight;
+pub mod slurm;
 pub mod state;
 pub mod table;
 mod validate;
 pub mod vcenter;
 pub mod watch;
+
+pub use tiebeam_inventory::{self as inventory, hostlist};

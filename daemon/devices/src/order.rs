@@ -63,6 +63,9 @@ pub struct Survey {
     pub timeout_s: u64,
     /// Seconds for which an earlier answer is good enough.
     pub max_age_s: u64,
+    /// Whether [`Question::Slurm`] also counts each node's jobs, as the cell `jobs`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub counts_jobs: bool,
 }
 
 /// What a survey is to find out.

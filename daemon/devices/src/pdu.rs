@@ -22,6 +22,18 @@ pub struct Pdu {
     oid: Option<String>,
     on: Option<i64>,
     off: Option<i64>,
+    /// The object to which `off` is written, if that is not `oid`.
+    off_oid: Option<String>,
+    /// The object that is read, if that is not `oid`.
+    status: Option<Status>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a map such as {oid: 1.3.6.1.4.1.9, on: 7, off: 8}")]
+struct Status {
+    oid: String,
+    on: i64,
+    off: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -41,6 +53,9 @@ pub struct Switch {
     pub on: i64,
     /// Its value for off.
     pub off: i64,
+    /// The object that takes the value for off, if that is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub off_oid: Option<Vec<u64>>,
 }
 
 /// One outlet that a device hangs on.
@@ -61,21 +76,28 @@ pub struct Feed {
 impl Pdu {
     /// Control and status of one outlet.
     pub(crate) fn switches(&self, outlet: &str) -> Option<(Switch, Switch)> {
-        let switch = |column: &str, on, off| {
+        let object = |column: &str| {
             let numbers = column.trim_matches('.').split('.').chain(outlet.split('.'));
-            let oid =
-                numbers.map(|n| n.parse::<u32>().ok().map(u64::from)).collect::<Option<_>>()?;
-            Some(Switch { oid, on, off })
+            numbers.map(|n| n.parse::<u32>().ok().map(u64::from)).collect::<Option<Vec<_>>>()
         };
-        let both = match self.kind? {
-            Make::Apc => switch(APC_CONTROL, 1, 2),
-            Make::Oid => switch(self.oid.as_ref()?, self.on?, self.off?),
-            Make::Sentry3 if !outlet.contains('.') => {
-                return self.switches(&format!("1.1.{outlet}"));
+        let switch =
+            |column: &str, on, off| Some(Switch { oid: object(column)?, on, off, off_oid: None });
+        match self.kind? {
+            Make::Apc => switch(APC_CONTROL, 1, 2).zip(switch(APC_CONTROL, 1, 2)),
+            Make::Sentry3 if !outlet.contains('.') => self.switches(&format!("1.1.{outlet}")),
+            Make::Sentry3 => switch(SENTRY_CONTROL, 1, 2).zip(switch(SENTRY_STATUS, 1, 0)),
+            Make::Oid => {
+                let mut control = switch(self.oid.as_ref()?, self.on?, self.off?)?;
+                let status = match &self.status {
+                    Some(status) => switch(&status.oid, status.on, status.off)?,
+                    None => control.clone(),
+                };
+                if let Some(column) = &self.off_oid {
+                    control.off_oid = Some(object(column)?);
+                }
+                Some((control, status))
             }
-            Make::Sentry3 => return switch(SENTRY_CONTROL, 1, 2).zip(switch(SENTRY_STATUS, 1, 0)),
-        };
-        both.clone().zip(both)
+        }
     }
 
     /// Checks that the fields are enough to switch an outlet.
@@ -85,6 +107,9 @@ impl Pdu {
     pub fn check(&self) -> Result<(), RpcError> {
         let form =
             "give `kind` and `credential`; with kind oid also a numeric `oid`, `on` and `off`";
+        if self.kind != Some(Make::Oid) && (self.status.is_some() || self.off_oid.is_some()) {
+            return Err(RpcError::invalid("pdu", "`status` and `off_oid` need `kind: oid`"));
+        }
         let is_whole = self.credential.is_some() && self.switches("1").is_some();
         if is_whole { Ok(()) } else { Err(RpcError::invalid("pdu", form)) }
     }

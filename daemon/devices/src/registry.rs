@@ -16,6 +16,8 @@ use tiebeam_core::Tree;
 use tiebeam_core::tree::{merge_patch, sealed_text};
 use tiebeam_proto::RpcError;
 
+pub use tiebeam_inventory::fields::STRING_FIELDS;
+
 /// Entries by name, as they are stored.
 pub type Section = BTreeMap<String, Value>;
 
@@ -163,8 +165,8 @@ impl Registry {
     }
 }
 
-/// Makes texts of the numbers that stand where fields want texts: `labels: {rack: 7}`, `system: 1`
-/// and `argv: [check_tcp, -p, 22]` are how people write YAML.
+/// Makes strings of the numbers that arrive where fields want strings, as in `labels: {rack: 7}`.
+/// The parameters in a rule's `with` are left to their own job's admission.
 pub fn numbers_as_texts(fields: &mut Value) {
     fn convert(value: &mut Value) {
         match value {
@@ -174,7 +176,7 @@ pub fn numbers_as_texts(fields: &mut Value) {
             Value::Null | Value::String(_) => {}
         }
     }
-    for place in ["/labels", "/groups", "/argv", "/bmc/system", "/ssh/reboot", "/ssh/boot_id"] {
+    for place in STRING_FIELDS.iter().filter(|place| !place.starts_with("/with")) {
         fields.pointer_mut(place).into_iter().for_each(convert);
     }
 }

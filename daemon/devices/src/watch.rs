@@ -30,6 +30,8 @@ pub struct Watch<'a> {
     before: &'a Sight,
     /// Whether the request cut the power, so that nothing comes up by itself while that is off.
     pub has_cut: bool,
+    /// Whether the power may still be cut, so that a machine that shows nothing needs an `on`.
+    pub may_be_off: bool,
     /// Seconds from the request until the machine was seen down.
     pub down_after_s: Option<u64>,
     /// When the silence began, and its looks.
@@ -39,7 +41,14 @@ pub struct Watch<'a> {
 impl<'a> Watch<'a> {
     /// A watch of a device that was seen so before the request.
     pub fn new(device: &'a Device, before: &'a Sight) -> Watch<'a> {
-        Watch { device, before, has_cut: false, down_after_s: None, silence: None }
+        Watch {
+            device,
+            before,
+            has_cut: false,
+            may_be_off: false,
+            down_after_s: None,
+            silence: None,
+        }
     }
 
     /// Takes a look from so many seconds after the request. `None` if another look is needed.
@@ -55,7 +64,9 @@ impl<'a> Watch<'a> {
         let (down_s, up_s) = (self.device.entry.down_s(), self.device.entry.up_s());
         // Where the login is gone, the machine is on its way, and another rung would disturb it.
         let is_under_way = was_down || !self.is_alive(seen);
+        let is_dark = seen.power.is_err() && !seen.answers();
         match () {
+            () if self.may_be_off && is_dark => Some(Verdict::Off),
             () if self.has_cut && seen.has_power("off") => Some(Verdict::Off),
             () if was_down && self.is_alive(seen) && !seen.has_power("off") => Some(Verdict::Up),
             () if !is_under_way => (after_s >= down_s).then_some(Verdict::NotDown),

@@ -7,9 +7,9 @@ use crate::{expiry, snmp};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
 use tiebeam_devices::act::{Act, BACK_ON_S, Power};
-use tiebeam_devices::cell::Miss;
+use tiebeam_devices::cell::{Fault, Miss};
 use tiebeam_devices::pdu::Feed;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Seconds without power after a BMC's off, and after outlets: a BMC must lose its power, too.
 const PAUSE_S: (u64, u64) = (5, 10);
@@ -18,6 +18,9 @@ const ON_WITHIN_S: u64 = 20;
 /// Times that this process sends "on". The job goes on from there.
 const ON_TRIES: usize = 2;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Time for getting one "on" through, and the pause between two tries.
+const SEND_ON_WITHIN: Duration = Duration::from_secs(12);
+const SEND_ON_EVERY: Duration = Duration::from_secs(1);
 
 /// What switches a machine's power: its outlets, or without those its BMC.
 pub struct Supply<'a> {
@@ -30,7 +33,7 @@ pub struct Supply<'a> {
 impl Supply<'_> {
     /// True if the power was read off, and then on.
     pub async fn cycle(&self, down_s: u64) -> Done {
-        // An outlet that does not answer now would keep the machine running.
+        // An outlet that cannot be read now could never confirm that it is on again.
         let mut is_off = self.reads(Power::Off).await?;
         if !is_off {
             self.switch(Power::Off, down_s + BACK_ON_S).await?;
@@ -44,12 +47,24 @@ impl Supply<'_> {
     /// Switches on; true if that was read.
     pub async fn restore(&self) -> bool {
         for _ in 0..ON_TRIES {
-            self.switch(Power::On, 0).await.unwrap_or_else(tell);
+            self.send_on().await;
             if self.comes_to(Power::On, ON_WITHIN_S).await {
                 return true;
             }
         }
         false
+    }
+
+    /// A BMC that is busy or denies the login has got no request, so sending again is safe.
+    async fn send_on(&self) {
+        let began = Instant::now();
+        while let Err(miss) = self.switch(Power::On, 0).await {
+            let is_hopeless = matches!(miss.fault, Fault::Late | Fault::Changed);
+            if is_hopeless || began.elapsed() >= SEND_ON_WITHIN {
+                return tell(miss);
+            }
+            sleep(SEND_ON_EVERY).await;
+        }
     }
 
     async fn switch(&self, to: Power, needed_s: u64) -> Result<(), Miss> {
@@ -76,8 +91,8 @@ impl Supply<'_> {
             let systems = bmc::talk(target, logins, Purpose::Glance).await?.systems;
             return Ok(systems.iter().any(|one| one.power.as_deref() == Some(power.word())));
         }
-        let all = try_join_all(self.feeds.iter().map(|feed| snmp::is(feed, logins, power))).await?;
-        Ok(!all.contains(&false))
+        let all = try_join_all(self.feeds.iter().map(|feed| snmp::read(feed, logins))).await?;
+        Ok(all.iter().all(|read| *read == power))
     }
 
     async fn comes_to(&self, power: Power, within_s: u64) -> bool {

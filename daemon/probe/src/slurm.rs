@@ -1,17 +1,20 @@
-//! Slurm: one `sinfo` for all of its nodes, and `scontrol` to drain and resume one.
+//! Slurm: one `sinfo` and one `squeue` for all of its nodes, and `scontrol` to change one.
 
 use crate::evidence::{Done, tell};
 use crate::{child, expiry};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::act::{DRAIN_MARK, Draining, NOT_RESPONDING, REASON_KEPT};
+use tiebeam_devices::act::{Draining, NOT_RESPONDING, REASON_KEPT};
 use tiebeam_devices::cell::{self, Fault, Miss};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::order::{Finding, Surveyed};
+use tiebeam_devices::{hostlist, slurm};
 
 /// Without a controller Slurm's programs try again for minutes.
 const LIMIT: Duration = Duration::from_secs(5);
+/// `squeue` also gets all pending jobs from the controller.
+const QUEUE_LIMIT: Duration = Duration::from_secs(14);
 /// Ten thousand nodes in ten partitions each.
 const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 /// Begins each record: a reason may hold `|` and line ends, so it comes last.
@@ -21,7 +24,12 @@ const RECORD: char = '\u{1e}';
 async fn call(program: &str, arguments: &[&str]) -> Result<String, Miss> {
     let mut command = child::command(program);
     command.args(arguments).env("TZ", "UTC");
-    let ended = child::run(command, LIMIT, OUTPUT_BYTES_MAX).await?;
+    let ended = child::run(
+        command,
+        if program == "squeue" { QUEUE_LIMIT } else { LIMIT },
+        OUTPUT_BYTES_MAX,
+    )
+    .await?;
     if ended.is_late || ended.errors.contains("Unable to contact slurm controller") {
         return Err(Fault::Silent.because("Slurm's controller does not answer"));
     }
@@ -37,28 +45,51 @@ pub async fn ask() -> Surveyed {
     Ok(read(&call("sinfo", &["--noheader", "--all", "--Node", "--format", &format]).await?))
 }
 
-/// Drains or resumes a node, and never overwrites or lifts a person's reason.
+/// The same with the cell `jobs`. A node's state does not show a job that is suspended.
+pub async fn ask_with_jobs() -> Surveyed {
+    let mut nodes = ask().await?;
+    // By default `squeue` lists every job that has not ended. A pending job has no nodes.
+    let queue = call("squeue", &["--noheader", "--all", "--format", "%N"]).await?;
+    let mut counts = BTreeMap::<String, u64>::new();
+    for list in queue.lines() {
+        let names = hostlist::expand(list);
+        let names = names.map_err(|why| Fault::Failed.because(format!("squeue: {why}")))?;
+        names.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
+    }
+    for (name, finding) in &mut nodes {
+        finding.cells.insert(Check::Jobs, Ok(json!(counts.get(name).unwrap_or(&0))));
+    }
+    Ok(nodes)
+}
+
+/// Drains or resumes a node, and never overwrites or lifts a person's drain.
 pub async fn change(change: Draining, node: &str, ours: &str) -> Done {
     let found = ask().await?.remove(node);
     let found = found.ok_or_else(|| Fault::Failed.because("Slurm has no such node"))?;
-    let is_restart = |reason: &str| {
-        reason.starts_with(DRAIN_MARK)
-            || [NOT_RESPONDING, "Node unexpectedly rebooted"].contains(&reason)
-    };
+    let state = found.value(&Check::Slurm).as_str().unwrap_or_default();
+    let reason = found.value(&Check::Reason).as_str();
     let mark = format!("Reason={ours}");
-    let update: &[&str] = match (change, found.value(&Check::Reason).as_str()) {
+    let same_reason = format!("Reason={}", reason.unwrap_or_default());
+    let is_ours = |reason: &str| slurm::drain_job(reason) == slurm::drain_job(ours);
+    let update: &[&str] = match (change, reason) {
         (Draining::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &mark],
-        (Draining::Undrain, Some(reason)) if reason == ours => &["State=UNDRAIN"],
-        (Draining::Resume, Some(reason)) if is_restart(reason) => &["State=RESUME"],
+        (Draining::Drain, Some(reason)) if slurm::takes_jobs(state) => {
+            &["State=DRAIN", &format!("Reason={}", slurm::with_former_reason(ours, reason))]
+        }
+        // The reason may belong to a person's drain that the state's word hides.
+        (Draining::Drain, Some(_)) if !slurm::is_out_of_service(state) => {
+            &["State=DRAIN", &same_reason]
+        }
+        (Draining::Undrain, Some(reason)) if is_ours(reason) => &["State=UNDRAIN"],
+        (Draining::Resume, Some(reason)) if slurm::is_of_restart(reason) => &["State=RESUME"],
         (_, None) => return Ok(true),
         (_, Some(reason)) => {
             tell(format!("{REASON_KEPT}{reason}"));
             return Ok(true);
         }
     };
-    let is_drained = found.value(&Check::Slurm).as_str().is_some_and(|s| s.starts_with("drained"));
     expiry::check(2 * LIMIT.as_secs())?;
-    if change == Draining::Resume && is_drained {
+    if change == Draining::Resume && state.starts_with("drained") {
         // slurmd may start after sshd, and Slurm would then call the restart unexpected. Of a node
         // that is resumed from down, Slurm expects a new start.
         set(node, &["State=DOWN", &mark]).await;

@@ -17,22 +17,32 @@ fn number(switch: &Switch, power: Power) -> i64 {
     if power == Power::On { switch.on } else { switch.off }
 }
 
-/// Whether the outlet has this power.
-pub async fn is(feed: &Feed, logins: &Logins, power: Power) -> Result<bool, Miss> {
-    Ok(ask(feed, logins, &feed.status, None).await? == number(&feed.status, power))
+/// The outlet's power. A value that is neither on nor off is an error: it could confirm nothing.
+pub async fn read(feed: &Feed, logins: &Logins) -> Result<Power, Miss> {
+    let Switch { oid, on, off, .. } = &feed.status;
+    let value = ask(feed, logins, oid, None).await?;
+    let power = [Power::On, Power::Off].into_iter().find(|one| number(&feed.status, *one) == value);
+    power.ok_or_else(|| {
+        Fault::Failed.because(format!(
+            "{} reads {value}, which is neither on ({on}) nor off ({off}); see `pdu.status`",
+            feed.name
+        ))
+    })
 }
 
 /// Switches the outlet.
 pub async fn set(feed: &Feed, logins: &Logins, to: Power) -> Result<(), Miss> {
-    ask(feed, logins, &feed.control, Some(number(&feed.control, to))).await.map(drop)
+    let off_oid = feed.control.off_oid.as_ref().filter(|_| to == Power::Off);
+    let oid = off_oid.unwrap_or(&feed.control.oid);
+    ask(feed, logins, oid, Some(number(&feed.control, to))).await.map(drop)
 }
 
-async fn ask(feed: &Feed, logins: &Logins, object: &Switch, new: Option<i64>) -> Result<i64, Miss> {
+async fn ask(feed: &Feed, logins: &Logins, object: &[u64], new: Option<i64>) -> Result<i64, Miss> {
     let failed =
         |why: &dyn std::fmt::Display| Fault::Failed.because(format!("{}: {why}", feed.name));
     let community = credential::login(logins, Some(&feed.credential))?.secret.as_bytes();
     let address = net::resolve(&feed.address.host, feed.address.port.unwrap_or_default()).await?;
-    let oid = Oid::from(&object.oid).map_err(|_| failed(&"its `oid` is malformed"))?;
+    let oid = Oid::from(object).map_err(|_| failed(&"its `oid` is malformed"))?;
     let exchange = async || {
         let mut session =
             AsyncSession::new_v2c(address, community, 1).await.map_err(|e| failed(&e))?;

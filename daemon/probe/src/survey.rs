@@ -22,6 +22,9 @@ pub async fn run(Request { mut survey, grants, .. }: Request) -> Surveyed {
     let fresh = Freshness { began: Instant::now(), max_age: Duration::from_secs(survey.max_age_s) };
     let scope = Arc::new(Scope { survey, grants, fresh });
     if scope.survey.question == Question::Slurm {
+        if scope.survey.counts_jobs {
+            return scope.in_time(SLURM.get("jobs", fresh, slurm::ask_with_jobs())).await;
+        }
         return scope.in_time(SLURM.get("", fresh, slurm::ask())).await;
     }
     // If the time does not reach for all, the next survey begins with the others.
@@ -89,7 +92,7 @@ impl Scope {
             let credential = Some(name.clone());
             target.bmc.iter_mut().for_each(|bmc| bmc.credential.clone_from(&credential));
             finding = Finding { credential, ..self.ask_bmc(&target, Purpose::Discover).await };
-            if finding.cells.get(&Check::Bmc) != Some(&Err(bmc::denial())) {
+            if !finding.misses().any(bmc::logins::is_denial) {
                 break;
             }
         }

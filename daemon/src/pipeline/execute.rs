@@ -23,6 +23,9 @@ pub async fn once(
 ) -> Plan {
     let world = Arc::new(JobWorld::new(engine.clone(), facts));
     let run = Run::new(user.to_owned(), params.clone(), state, world);
+    for warning in tiebeam_core::admit::number_warnings(&job.declaration, params) {
+        run.warn(warning);
+    }
     let function = AssertUnwindSafe((job.run)(run.clone())).catch_unwind();
     let result = function.await.unwrap_or_else(|_| {
         tracing::error!(job = job.declaration.name, "a job function panicked");

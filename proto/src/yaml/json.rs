@@ -4,6 +4,7 @@
 //! lost before it is looked at.
 
 use super::{Content, Name, Node, Place, YamlError, plain};
+use crate::limits::NESTING_MAX;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Value, error::Error};
@@ -17,7 +18,7 @@ pub(super) fn is_json(text: &str) -> bool {
 /// Reads JSON.
 pub(super) fn read(text: &str) -> Result<Node, YamlError> {
     let value: &RawValue = serde_json::from_str(text).map_err(|error| wrong(&error))?;
-    Reader { text }.node(value)
+    Reader { text, offset: 0, place: Place { line: 1, column: 1 } }.node(value, 0)
 }
 
 /// An error of the whole text has its own place.
@@ -29,26 +30,40 @@ fn wrong(error: &Error) -> YamlError {
 
 struct Reader<'a> {
     text: &'a str,
+    /// The byte at which the last value began. Counting on from there keeps reading linear.
+    offset: usize,
+    place: Place,
 }
 
 impl<'a> Reader<'a> {
-    fn place(&self, part: &str) -> Place {
-        let at = (part.as_ptr() as usize).saturating_sub(self.text.as_ptr() as usize);
-        Place::behind(self.text.get(..at).unwrap_or_default())
+    /// The place of a part of the text. Parts come in the order of the text.
+    fn place(&mut self, part: &str) -> Place {
+        let offset = (part.as_ptr() as usize).saturating_sub(self.text.as_ptr() as usize);
+        let passed = Place::behind(self.text.get(self.offset..offset).unwrap_or_default());
+        self.offset = offset;
+        self.place = match passed.line {
+            1 => Place { line: self.place.line, column: self.place.column + passed.column - 1 },
+            lines => Place { line: self.place.line + lines - 1, column: passed.column },
+        };
+        self.place
     }
 
-    fn node(&self, value: &'a RawValue) -> Result<Node, YamlError> {
-        let (text, place) = (value.get(), self.place(value.get()));
+    fn node(&mut self, value: &'a RawValue, depth: usize) -> Result<Node, YamlError> {
+        let text = value.get();
+        let place = self.place(text);
+        if depth > NESTING_MAX {
+            return Err(place.error(format!("nested deeper than {NESTING_MAX} levels")));
+        }
         let broken = |error: Error| place.error(error.to_string());
         let content = match text.chars().next() {
             Some('{') => {
                 let members: Members = serde_json::from_str(text).map_err(broken)?;
-                Content::Map(self.members(members)?)
+                Content::Map(self.members(members, depth)?)
             }
             Some('[') => {
                 let items: Vec<&RawValue> = serde_json::from_str(text).map_err(broken)?;
-                let items: Result<_, _> = items.into_iter().map(|item| self.node(item)).collect();
-                Content::List(items?)
+                let nodes = items.into_iter().map(|item| self.node(item, depth + 1));
+                Content::List(nodes.collect::<Result<_, _>>()?)
             }
             Some('"') => {
                 let text: String = serde_json::from_str(text).map_err(broken)?;
@@ -59,7 +74,11 @@ impl<'a> Reader<'a> {
         Ok(Node { place, content })
     }
 
-    fn members(&self, members: Members<'a>) -> Result<Vec<(Name, Node)>, YamlError> {
+    fn members(
+        &mut self,
+        members: Members<'a>,
+        depth: usize,
+    ) -> Result<Vec<(Name, Node)>, YamlError> {
         let mut found: Vec<(Name, Node)> = Vec::with_capacity(members.0.len());
         let mut names = std::collections::BTreeSet::new();
         for (text, value) in members.0 {
@@ -67,7 +86,7 @@ impl<'a> Reader<'a> {
             if !names.insert(text.clone()) {
                 return Err(place.error(super::read::twice(&text)));
             }
-            found.push((Name { place, text }, self.node(value)?));
+            found.push((Name { place, text }, self.node(value, depth + 1)?));
         }
         Ok(found)
     }

@@ -180,3 +180,11 @@ fn a_type_gets_the_text_that_was_typed_and_errors_their_place() {
     }
     assert_eq!(from_str::<Option<Site>>("# nothing"), Ok(None));
 }
+
+#[test]
+fn json_has_the_places_of_its_values_and_a_limit_on_its_depth() {
+    let error = read("{\"é\": [1,\n  2], \"b\": {\"c\": 1, \"c\": 2}}").unwrap_err();
+    assert_eq!((error.line, error.column), (2, 26));
+    let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
+    assert!(read(&deep).unwrap_err().reason.contains("nested deeper"));
+}

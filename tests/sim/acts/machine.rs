@@ -131,7 +131,12 @@ impl Site {
 
     fn in_slurm(&self, name: &str) -> Finding {
         let machine = &self.machines[name];
-        let word = if self.now_us() < machine.busy_until_us { "allocated" } else { "idle" };
+        let word = match (self.now_us() < machine.busy_until_us, machine.drain.is_some()) {
+            (true, true) => "draining",
+            (true, false) => "allocated",
+            (false, true) => "drained",
+            (false, false) => "idle",
+        };
         let cells = [(Check::Slurm, Ok(json!(word))), (Check::Reason, Ok(json!(machine.drain)))];
         Finding { cells: cells.into(), ..Finding::default() }
     }

@@ -44,6 +44,7 @@ impl Edit {
         let kept = format!("your text is kept in {}", file.display());
         let value: Value = yaml::from_str(&after)
             .map_err(|error| Failure::usage_hint(error.to_string(), &kept))?;
+        session.warn(super::ambiguous_numbers(&after));
         let wish = Wish {
             job: "config_set",
             path: &self.path,

@@ -37,6 +37,9 @@ impl Import {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let content = RealContents::default().read(&self.file.to_string_lossy())?;
         let (path, value, left_out) = chosen(&self.file, &content, self.path.as_deref())?;
+        if let Ok(text) = yaml::decode(&content) {
+            session.warn(super::ambiguous_numbers(&text));
+        }
         if !left_out.is_empty() {
             session.note(&format!("not imported: {}", left_out.join(", ")));
         }

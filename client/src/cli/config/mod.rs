@@ -130,6 +130,12 @@ fn note_revision(session: &Session, result: &ResultObject) {
     }
 }
 
+/// Warnings for the words of a YAML document that were probably meant as numbers.
+fn ambiguous_numbers(text: &str) -> Vec<String> {
+    let document = tiebeam_proto::yaml::read(text).ok().flatten();
+    document.map(|node| node.ambiguous_numbers(text, &[] as &[&str])).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

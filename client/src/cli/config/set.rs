@@ -41,6 +41,7 @@ pub struct Set {
 impl Set {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let given = words::parse_value("VALUE", &self.value)?;
+        session.warn(given.ambiguous_numbers(&[]));
         let mut parameters = words::Parameters::from([("value".to_owned(), given)]);
         files::substitute(&mut parameters, &mut RealContents::default())?;
         let value = parameters.remove("value").map(|given| given.kept("VALUE"));

@@ -14,6 +14,9 @@ use tiebeam_proto::RpcError;
 /// The tag of images and updates that name none.
 pub const DEFAULT_TAG: &str = "default";
 
+/// The places in an image's fields that hold strings.
+pub const STRING_FIELDS: [&str; 5] = ["/fits", "/needs/from", "/order", "/tags", "/version"];
+
 /// Images by name.
 pub type Images = BTreeMap<String, Image>;
 

@@ -43,8 +43,11 @@ const fn checks(checks: &'static str) -> Source {
 }
 
 /// Every route; the first one also answers at the prefix itself.
-pub static ROUTES: [Route; 13] = [
+pub static ROUTES: [Route; 16] = [
     route("/status", "Devices", checks("")),
+    route("/status/cmd/uptime", "One check", checks("uptime")),
+    route("/status/cmd/df", "Free space in GiB", checks("df")),
+    route("/status/cmd/df/{path}", "Free space in GiB", checks("df:/{}")),
     route("/status/{name}", "One check, or one device", Source::CheckOrDevice),
     route("/status-{check}", "One check", checks("{}")),
     route("/df", "Free space in GiB", checks("df")),
@@ -71,7 +74,8 @@ pub static ROUTES: [Route; 13] = [
     route("/openapi.json", "These routes", Source::OpenApi),
 ];
 
-const TASKS: &str = "ping, status, reboot, ipmi_on, _off, _cycle, _reset, _list, or a program";
+const TASKS: &str =
+    "ping, status, reboot, ipmi_on, _off, _cycle, _reset, _list, loan, return, or a program";
 
 /// What every POST takes.
 const OF_STARTS: [(&str, &str); 3] =

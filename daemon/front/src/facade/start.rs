@@ -8,6 +8,7 @@ use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 
 /// Refuses a POST with a body: a `dry_run` in there would be overlooked.
@@ -37,9 +38,19 @@ pub(super) async fn post(context: &Context, query: &Query) -> Result<Answer, Ref
     };
     let reason = query.value("reason").map(str::to_owned).or(rule.map(|r| format!("advice {r}")));
     let request_id = query.value("request_id");
-    let kwargs = json!({"params": call["params"], "reason": reason, "request_id": request_id});
-    let id =
-        context.call("job_start", Params::Positional(vec![call["job"].clone(), kwargs])).await?;
+    let start = |call: Value| {
+        let kwargs = json!({"params": call["params"], "reason": reason, "request_id": request_id});
+        context.call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
+    };
+    let id = match (start(call).await, of_loan(device, task, reason.as_deref())) {
+        // A site's own program of that name wins.
+        (Err(error), Some(call))
+            if error.is_no_such() && error.field.as_deref() == Some("program") =>
+        {
+            start(call).await?
+        }
+        (started, _) => started?,
+    };
     let started = json!({"task_name": rule.unwrap_or(task), "tc_worker_id": device, "task_id": id});
     let status =
         if query.format == Format::Html { StatusCode::SEE_OTHER } else { StatusCode::CREATED };
@@ -60,6 +71,22 @@ fn of_task(device: &str, task: &str) -> Value {
     };
     params["devices"] = json!(device);
     json!({"job": job, "params": params})
+}
+
+/// The call for a task that lends a machine or takes it back.
+fn of_loan(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
+    match task {
+        "loan" => {
+            // The record has the whole reason; a hold has room for one short line.
+            let line = reason.and_then(|text| text.trim().lines().next()).unwrap_or("on loan");
+            let why = line[..line.floor_char_boundary(HOLD_WHY_BYTES_MAX)].replace('\t', " ");
+            Some(json!({"job": "device_hold", "params": {"devices": device, "why": why}}))
+        }
+        "return" | "return_loan" => {
+            Some(json!({"job": "device_release", "params": {"devices": device}}))
+        }
+        _ => None,
+    }
 }
 
 /// The call that a rule advises now: the page with the button may be hours old.

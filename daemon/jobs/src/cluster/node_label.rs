@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
                       error. Returns the node's labels.",
         params: &[
             seats::ONE,
-            Param::may("set", Type::Dict, "labels to set: {rack: a}"),
+            Param::may("set", Type::Dict, "labels to set: {rack: a}").strings_at(&[""]),
             Param::may("delete", Type::Lines, "names of labels to delete: [rack]"),
         ],
         examples: &[

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
 use tiebeam_devices::advice::Rule;
 use tiebeam_devices::entry::check_name;
-use tiebeam_devices::registry::{Registry, numbers_as_texts};
+use tiebeam_devices::registry::{Registry, STRING_FIELDS, numbers_as_texts};
 use tiebeam_proto::RpcError;
 
 /// The parameter that says which kind of definition is meant.
@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
         params: &[
             WHAT,
             Param::must("name", Type::Line, "letters, digits, `-` and `_`"),
-            Param::must("as", Type::Dict, "the fields"),
+            Param::must("as", Type::Dict, "the fields").strings_at(&STRING_FIELDS),
         ],
         examples: &[
             r#"{"what": "profile", "name": "r750", "as": {"ssh": {"user": "root"}}}"#,

@@ -12,9 +12,7 @@ use tiebeam_devices::entry::Device;
 use tiebeam_devices::hold::Hold;
 use tiebeam_devices::registry::Registry;
 use tiebeam_proto::RpcError;
-
-/// Bytes of a hold's reason: each device's entry has a copy.
-const WHY_BYTES_MAX: usize = 200;
+use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -27,8 +25,8 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"devices": "n0017", "why": "on loan"}"#],
         locks: |_, _| vec![Lock::write("devices")],
         precheck: |params| match given::text(params, "why").trim().len() {
-            1..=WHY_BYTES_MAX => Ok(()),
-            _ => Err(RpcError::invalid("why", format!("give 1 to {WHY_BYTES_MAX} bytes"))),
+            1..=HOLD_WHY_BYTES_MAX => Ok(()),
+            _ => Err(RpcError::invalid("why", format!("give 1 to {HOLD_WHY_BYTES_MAX} bytes"))),
         },
         state_check: given::check_devices,
         since_level: level::ACTS,

@@ -1,4 +1,4 @@
-//! `device_import`: registers the machines of a genders, pdsh, hosts or YAML file.
+//! `device_import`: registers the machines of an inventory file.
 
 use super::edit::{self, Edited};
 use super::given;
@@ -7,7 +7,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
 use tiebeam_devices::hostlist::fold;
-use tiebeam_devices::import::{self, fill_in};
+use tiebeam_devices::inventory::{self, Inventory, fields::fill_in};
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::select::{Selector, texts};
 use tiebeam_proto::RpcError;
@@ -16,18 +16,32 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_import",
         group: "devices",
-        summary: "Register the machines of a genders, pdsh, hosts or YAML file",
-        description: "Adds what is new and removes nothing, so a second import changes nothing. \
+        summary: "Register the machines of an inventory file",
+        description: "Reads CSV, Ansible, slurm.conf, ClusterShell, genders, pdsh, hosts and YAML. \
+                      Adds what is new and removes nothing, so a second import changes nothing. \
                       Where the file differs from a stored value, the stored value stays and a \
-                      warning says so. Returns host lists: `{added, changed, kept, summary}`.",
+                      warning says so. Returns host lists: `{added, changed, kept, summary}`. \
+                      `tiebeam devices import FILE` also takes large files and other encodings.",
         params: &[
-            Param::must("format", Type::Line, "genders, pdsh, hosts or yaml"),
+            Param::may(
+                "format",
+                Type::Line,
+                "ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml; recognised",
+            ),
             Param::must("text", Type::Text, "the file's content: '{< FILE}' on the command line"),
             Param::may("only", Type::Lines, "which of the file's devices, as in `devices`; all"),
             Param::may("profile", Type::Line, "the profile of devices that have none"),
             Param::may("groups", Type::Lines, "groups to add to each device"),
         ],
         examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],
+        // Inventories often have passwords, and the record keeps the parameters.
+        conceal: |_, params| {
+            if inventory::may_hold_secret(given::text(params, "text")) {
+                vec!["text"]
+            } else {
+                vec![]
+            }
+        },
         state_check: |state, _, params| edit::check(state, params, add),
         ..edit::DECLARATION
     },
@@ -35,7 +49,9 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn add(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let mut listed = import::read(given::text(params, "format"), given::text(params, "text"))?;
+    let format = params.get("format").and_then(serde_json::Value::as_str);
+    let Inventory { devices: mut listed, lines, mut warnings, .. } =
+        inventory::read(format, given::text(params, "text"))?;
     if params.contains_key("only") {
         let mut selector = Selector::new(&listed);
         selector.field = "only";
@@ -70,5 +86,6 @@ fn add(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
             "{names}: the stored {field} differs from the file and stays; device_set changes it"
         )
     };
-    Ok(Edited { warnings: kept.into_iter().map(warning).collect(), ..Edited::of(names) })
+    warnings.extend(kept.into_iter().map(warning));
+    Ok(Edited { warnings, lines, ..Edited::of(names) })
 }

@@ -26,10 +26,12 @@ pub(crate) static JOB: Job = Job {
                 "bmc",
                 Type::Dict,
                 "{kind, address, credential, system, authority, answer_s}",
-            ),
-            Param::may("ssh", Type::Dict, "{user, port, credential, reboot, boot_id}"),
+            )
+            .strings_at(&["/address", "/credential", "/system"]),
+            Param::may("ssh", Type::Dict, "{user, port, credential, reboot, boot_id}")
+                .strings_at(&["/boot_id", "/credential", "/reboot", "/user"]),
             Param::may("groups", Type::Lines, "the groups that the device is in"),
-            Param::may("labels", Type::Dict, "texts by name: {rack: r12}"),
+            Param::may("labels", Type::Dict, "texts by name: {rack: r12}").strings_at(&[""]),
             Param::may("also", Type::Lines, "other names of the device"),
             Param::may("node", Type::Int, "the id of the member that runs on the device"),
             Param::may("scheduler", Type::Line, "slurm"),
@@ -41,7 +43,8 @@ pub(crate) static JOB: Job = Job {
             Param::may("per_day", Type::Int, "restarts within 24 hours, at most 8; 2"),
             Param::may("ladder", Type::Lines, "the rungs of device_reboot"),
             Param::may("outlets", Type::Lines, "its feeds: pdu7:12"),
-            Param::may("pdu", Type::Dict, "if it has outlets: {kind, credential, port, oid, …}"),
+            Param::may("pdu", Type::Dict, "if it has outlets: {kind, credential, port, oid, …}")
+                .strings_at(&["/credential"]),
             Param::may("host", Type::Line, "VCENTER/HOST; see vcenter_sync"),
             Param::may("look_s", Type::Float, "seconds between looks at a firmware update; 30"),
             Param::may("repin", Type::Line, "after_update: take the key that its BMC makes then"),

@@ -10,8 +10,18 @@ use tiebeam_core::path::path;
 use tiebeam_core::schema::DEVICE_SECTIONS;
 use tiebeam_core::{State, level};
 use tiebeam_devices::hold::{Hold, Undo};
+use tiebeam_devices::inventory::Lines;
 use tiebeam_devices::registry::{Registry, Section};
 use tiebeam_proto::RpcError;
+
+/// Fields with the feature level that they need: an older master could not read such an entry.
+const NEWER_FIELDS: [(&str, u32); 5] = [
+    ("/host", level::FIRMWARE),
+    ("/look_s", level::FIRMWARE),
+    ("/repin", level::FIRMWARE),
+    ("/pdu/off_oid", level::MAKERS),
+    ("/pdu/status", level::MAKERS),
+];
 
 /// What an edit touched.
 #[derive(Default)]
@@ -20,12 +30,14 @@ pub(super) struct Edited {
     pub names: Vec<String>,
     /// For the job's warnings.
     pub warnings: Vec<String>,
+    /// The lines of an imported file, for errors.
+    pub lines: Lines,
 }
 
 impl Edited {
     /// An edit of these entries.
     pub fn of(names: impl IntoIterator<Item = impl Into<String>>) -> Edited {
-        Edited { names: names.into_iter().map(Into::into).collect(), warnings: Vec::new() }
+        Edited { names: names.into_iter().map(Into::into).collect(), ..Edited::default() }
     }
 }
 
@@ -43,24 +55,21 @@ pub(super) const DECLARATION: Declaration = Declaration {
 fn edited(state: &State, params: &Params, edit: Edit) -> Result<(Registry, Edited), RpcError> {
     let mut registry = Registry::of(&state.config);
     let edited = edit(&mut registry, params)?;
-    registry.check()?;
+    let located =
+        |error: RpcError| RpcError { message: edited.lines.locate(&error.message), ..error };
+    registry.check().map_err(located)?;
     for (name, entry) in &registry.devices {
         let is_moved = |field: &&str| moves_held(state, name, field, &entry[field]);
         if let Some(field) = ["host", "node"].into_iter().find(is_moved) {
             return Err(RpcError::invalid(field, format!("a job holds {name}; see device_return")));
         }
     }
-    // A master of an older version could not read an entry with these fields.
-    let mut entries = registry.devices.values().chain(registry.profiles.values());
-    let new = |entry: &Value| {
-        ["host", "look_s", "repin"].into_iter().find(|field| entry.get(field).is_some())
-    };
-    if state.feature_level < level::FIRMWARE
-        && let Some(field) = entries.find_map(new)
-    {
-        return Err(RpcError::not_in_this_version(field));
+    for (pointer, level) in NEWER_FIELDS {
+        let mut entries = registry.devices.values().chain(registry.profiles.values());
+        if state.feature_level < level && entries.any(|entry| entry.pointer(pointer).is_some()) {
+            return Err(RpcError::not_in_this_version(&pointer[1..]));
+        }
     }
-
     Ok((registry, edited))
 }
 
@@ -87,7 +96,7 @@ pub(super) fn plan(run: &Run, edit: Edit) -> Result<(Registry, Edited), JobError
 
 /// Makes an edit of devices, profiles, programs or advice and writes it.
 pub(super) async fn run(run: Run, section: &str, edit: Edit) -> Result<Value, JobError> {
-    let (mut registry, Edited { names, warnings }) = plan(&run, edit)?;
+    let (mut registry, Edited { names, warnings, .. }) = plan(&run, edit)?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
     let (before, mut tally) = (run.state(), Tally::default());
     for name in &names {

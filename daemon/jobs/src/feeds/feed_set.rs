@@ -28,7 +28,8 @@ pub(crate) static JOB: Job = Job {
             Param::may("to", Type::Line, "a URL, a mail address, file or syslog")
                 .secret(Secrecy::Password),
             Param::may("as", Type::Line, "webhook, slack, teams, mail or lines; webhook"),
-            Param::may("what", Type::Dict, "lists of {kinds, outcomes, names, users}; no reads"),
+            Param::may("what", Type::Dict, "lists of {kinds, outcomes, names, users}; no reads")
+                .strings_at(&["/users"]),
             Param::may("secret", Type::Line, "whsec_…: signs a webhook").secret(Secrecy::Password),
             Param::may("authority", Type::Text, "who vouches for the URL, PEM; the system's"),
         ],

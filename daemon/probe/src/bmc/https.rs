@@ -1,10 +1,13 @@
 //! HTTP to one BMC: only to the trusted key, with bounded answers, and with a session if needed.
 
+use super::redfish::ROOT;
 use super::{Conversation, Purpose, tls};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION, WWW_AUTHENTICATE};
+use http::header::{
+    ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HOST, IF_MATCH, LOCATION, WWW_AUTHENTICATE,
+};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
@@ -13,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::cell::{self, Fault, Miss, text};
 use tiebeam_devices::entry::Bmc;
 
 /// The largest system of the recorded BMCs has a fiftieth of this.
@@ -22,7 +25,7 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 const REDIRECTS_MAX: usize = 3;
 /// Real BMCs need this long for a power request.
 const ACTION: Duration = Duration::from_secs(30);
-/// Where Redfish has its sessions.
+/// The usual place of sessions, for a service root that names none.
 const SESSIONS: &str = "/redfish/v1/SessionService/Sessions";
 /// The header with a session's token.
 const TOKEN: &str = "x-auth-token";
@@ -36,13 +39,16 @@ pub struct Payload {
     pub about: Option<(String, u64)>,
     /// The bytes.
     pub body: Body,
+    /// The value of `If-Match`.
+    pub if_match: Option<String>,
 }
 
 impl From<&Value> for Payload {
     fn from(value: &Value) -> Payload {
         let text = Bytes::from(value.to_string());
         let about = Some(("application/json".to_owned(), text.len() as u64));
-        Payload { about, body: Full::new(text).map_err(|never| match never {}).boxed_unsync() }
+        let body = Full::new(text).map_err(|never| match never {}).boxed_unsync();
+        Payload { about, body, if_match: None }
     }
 }
 
@@ -118,7 +124,7 @@ impl Link {
         &mut self,
         method: Method,
         link: &str,
-        Payload { about, body }: Payload,
+        Payload { about, body, if_match }: Payload,
     ) -> Result<Response<Value>, Miss> {
         let limit = if method == Method::POST { self.limit.max(ACTION) } else { self.limit };
         let path = path_of(link).ok_or_else(|| broken("a link is no path"))?;
@@ -132,6 +138,9 @@ impl Link {
         if let Some((kind, bytes)) = about {
             request = request.header(CONTENT_TYPE, kind).header(CONTENT_LENGTH, bytes);
         }
+        if let Some(tag) = if_match {
+            request = request.header(IF_MATCH, tag);
+        }
         let (request, mut sender) = (request.body(body).map_err(broken)?, self.sender().await?);
         let exchange = async {
             let (head, body) = sender.send_request(request).await.map_err(broken)?.into_parts();
@@ -142,8 +151,13 @@ impl Link {
                 }
                 Err(error) => return Err(broken(error)),
             };
-            let body = serde_json::from_str(&String::from_utf8_lossy(&bytes));
-            Ok(Response::from_parts(head, body.unwrap_or_default()))
+            let mut body: Value =
+                serde_json::from_str(&String::from_utf8_lossy(&bytes)).unwrap_or_default();
+            let tag = head.headers.get(http::header::ETAG).and_then(|tag| tag.to_str().ok());
+            if let Some((tag, resource)) = tag.zip(body.as_object_mut()) {
+                resource.insert("@odata.etag".to_owned(), json!(tag));
+            }
+            Ok(Response::from_parts(head, body))
         };
         let silent = |_| Fault::Silent.because(format!("the BMC did not answer within {limit:?}"));
         let answer = tokio::time::timeout(limit, exchange).await.map_err(silent)??;
@@ -210,10 +224,18 @@ impl<'a> Client<'a> {
         self.link.key.clone()
     }
 
-    /// Reads a resource without a password; null if the BMC does not give it.
-    pub async fn get_public(&mut self, path: &str) -> Result<Value, Miss> {
-        let answer = self.link.follow(path).await?;
-        Ok(if answer.status().is_success() { answer.into_body() } else { Value::Null })
+    /// Asks for a resource without logging in first.
+    pub async fn get_public(&mut self, path: &str) -> Result<Response<Value>, Miss> {
+        self.link.follow(path).await
+    }
+
+    /// The status of an answer, with the BMC's own message if it has one.
+    pub fn said(&self, answer: &Response<Value>) -> String {
+        let error = answer.body().get("error").unwrap_or(answer.body());
+        let detail = &error["@Message.ExtendedInfo"][0];
+        let message = text(&detail["Message"]).or(text(&error["message"])).unwrap_or_default();
+        let id = text(&detail["MessageId"]).map(|id| format!("({id})")).unwrap_or_default();
+        cell::line(&format!("{} {} {id}", answer.status(), self.conversation.login.mask(&message)))
     }
 
     /// Reads a resource; null if there is none.
@@ -233,21 +255,58 @@ impl<'a> Client<'a> {
             answer = self.link.follow(path).await?;
         }
         match answer.status() {
-            StatusCode::UNAUTHORIZED => Err(self.deny()),
+            StatusCode::UNAUTHORIZED => Err(self.deny("")),
             StatusCode::FORBIDDEN => {
-                Err(Fault::Refused.because("the BMC's user may not read this"))
+                let why = format!("the BMC's user may not read {path}: {}", self.said(&answer));
+                Err(Fault::Refused.because(why))
             }
             StatusCode::NOT_FOUND => Ok(Value::Null),
             StatusCode::OK | StatusCode::ACCEPTED if answer.body().is_object() => {
+                // The root needs no login, so reading it proves none.
+                if path != ROOT {
+                    let Conversation { memory, login, .. } = &mut self.conversation;
+                    memory.logins.note_accepted(login, &self.link.key);
+                }
                 Ok(answer.into_body())
             }
-            status => Err(Fault::Failed.because(format!("the BMC answers {status}, no resource"))),
+            _ => {
+                let why = format!("the BMC answers {}, no resource, at {path}", self.said(&answer));
+                Err(Fault::Failed.because(why))
+            }
         }
     }
 
-    /// Sends an action once, after a [`Client::get`] has logged in.
-    pub async fn post(&mut self, path: &str, body: &Value) -> Result<Response<Value>, Miss> {
-        self.link.send(Method::POST, path, body.into()).await
+    /// Sends an action, after a [`Client::get`] has logged in. It is sent again only where the
+    /// answer says that it was not carried out, and how to repeat it. `etag` is its resource's.
+    pub async fn post(
+        &mut self,
+        path: &str,
+        body: &Value,
+        etag: Option<&str>,
+    ) -> Result<Response<Value>, Miss> {
+        let mut path = path.to_owned();
+        let mut if_match = None;
+        let mut repeats = 0;
+        loop {
+            let payload = Payload { if_match: if_match.clone(), ..body.into() };
+            let answer = self.link.send(Method::POST, &path, payload).await?;
+            match (answer.status().as_u16(), location(&answer)) {
+                _ if repeats > REDIRECTS_MAX => return Ok(answer),
+                (307 | 308, Some(next)) => path = next,
+                (428, _) if if_match.is_none() => if_match = Some(etag.unwrap_or("*").to_owned()),
+                // Some BMCs compare with another tag than the resource shows.
+                (412, _) if if_match.as_deref().is_some_and(|tag| tag != "*") => {
+                    if_match = Some("*".to_owned());
+                }
+                _ => return Ok(answer),
+            }
+            repeats += 1;
+        }
+    }
+
+    /// Gives each later request at least this time for its answer.
+    pub fn allow(&mut self, limit: Duration) {
+        self.link.limit = self.link.limit.max(limit);
     }
 
     /// Connects again if the BMC has hung up, so that this failure is known to have sent nothing.
@@ -256,14 +315,13 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    /// As [`Client::post`], with any method, and with more time.
-    pub async fn act(
+    /// Sends any request, once.
+    pub async fn send(
         &mut self,
-        (method, path): (Method, &str),
+        method: Method,
+        path: &str,
         body: Payload,
-        limit: Duration,
     ) -> Result<Response<Value>, Miss> {
-        self.link.limit = self.link.limit.max(limit);
         self.link.send(method, path, body).await
     }
 
@@ -272,7 +330,7 @@ impl<'a> Client<'a> {
     pub async fn get_task(&mut self, path: &str) -> Result<Value, Miss> {
         let answer = self.link.follow(path).await?;
         match answer.status() {
-            StatusCode::UNAUTHORIZED => Err(self.deny()),
+            StatusCode::UNAUTHORIZED => Err(self.deny("")),
             StatusCode::SERVICE_UNAVAILABLE => Err(Fault::Failed.because("the BMC is busy")),
             StatusCode::ACCEPTED if answer.body()["TaskState"].is_null() => {
                 Ok(json!({"TaskState": "Running"}))
@@ -286,14 +344,15 @@ impl<'a> Client<'a> {
         self.link.log_out().await;
     }
 
-    fn deny(&mut self) -> Miss {
-        self.conversation.memory.deny(self.conversation.login, &self.link.key)
+    /// Notes that the BMC has denied the login.
+    pub fn deny(&mut self, detail: &str) -> Miss {
+        self.conversation.memory.logins.note_denied(self.conversation.login, &self.link.key, detail)
     }
 
     /// HTTP Basic leaves nothing behind on the BMC, so it is the first choice.
     async fn log_in(&mut self) -> Result<(), Miss> {
         let login = self.conversation.login;
-        self.conversation.memory.may_try(login, &self.link.key)?;
+        self.conversation.may_log_in(&self.link.key)?;
         if self.conversation.memory.needs_session {
             return self.open_session().await;
         }
@@ -305,15 +364,21 @@ impl<'a> Client<'a> {
     async fn open_session(&mut self) -> Result<(), Miss> {
         let login = self.conversation.login;
         self.link.login = None;
+        let root = self.get_public(ROOT).await?.into_body();
+        let sessions = root["Links"]["Sessions"]["@odata.id"].as_str().unwrap_or(SESSIONS);
         let body = json!({"UserName": login.user, "Password": login.secret});
-        let answer = self.post(SESSIONS, &body).await?;
+        let answer = self.post(sessions, &body, None).await?;
         let is_full = answer.body().to_string().contains("LimitExceeded");
         let Some(token) = header(&answer, TOKEN) else {
             if is_full || matches!(answer.status().as_u16(), 429 | 500..) {
-                return Err(Fault::Failed
-                    .because(format!("the BMC has no session free: {}", answer.status())));
+                let why = format!("the BMC has no session free: {}", self.said(&answer));
+                return Err(Fault::Failed.because(why));
             }
-            return Err(self.deny());
+            // HTTP Basic was denied before, so the password may be wrong whatever this status is.
+            return Err(match answer.status() {
+                StatusCode::UNAUTHORIZED => self.deny(""),
+                _ => self.deny(&format!("{sessions} answers {}", self.said(&answer))),
+            });
         };
         let place = header(&answer, LOCATION.as_str()).or(answer.body()["@odata.id"].as_str());
         self.link.session = place.map(str::to_owned);

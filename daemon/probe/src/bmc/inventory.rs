@@ -1,7 +1,7 @@
 //! Reading a BMC's firmware, its update tasks, and what speaks against an update.
 
 use super::https::Client;
-use super::redfish::{ROOT, allowed, linked, members};
+use super::redfish::{ROOT, allowed, entries, linked, members};
 use super::upload;
 use serde_json::Value;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -83,9 +83,8 @@ pub async fn update_tasks(
 ) -> Result<Vec<(String, Value)>, Miss> {
     // The root links to the task service, and the service to its collection, under one name.
     let service = linked(client, &root["Tasks"]).await?;
-    let list = linked(client, &service["Tasks"]).await?;
-    let links = list["Members"].as_array().into_iter().flatten();
-    let mut paths = Vec::from_iter(links.filter_map(|link| text(&link["@odata.id"])));
+    let links = entries(client, &service["Tasks"]).await?;
+    let mut paths = Vec::from_iter(links.iter().filter_map(|link| text(&link["@odata.id"])));
     // AMI lists its numbered tasks in no order. Of other ids only the list tells the age.
     let number = |path: &String| path.trim_end_matches('/').rsplit('/').next()?.parse::<u64>().ok();
     if paths.iter().all(|path| number(path).is_some()) {

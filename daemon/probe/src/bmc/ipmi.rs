@@ -8,6 +8,7 @@ use crate::child::{self, Ended, OUTPUT_BYTES_MAX};
 use crate::limits::with_socket;
 use crate::{expiry, net};
 use std::net::SocketAddr;
+use std::time::Duration;
 use tiebeam_devices::act::Power;
 use tiebeam_devices::cell::{self, Fault, Miss};
 use tiebeam_devices::entry::{Identity, Pins};
@@ -20,6 +21,8 @@ const PRESENCE: [u8; 23] =
     [6, 0, 0xff, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9, 0x20, 0x18, 0xc8, 0x81, 0, 0x38, 0x8e, 4, 0xb5];
 /// Cipher suites, the stronger first. Without one `ipmitool` may search for 10 s.
 const CIPHERS: [u8; 2] = [17, 3];
+/// Times that one call of `ipmitool` may wait for `bmc.answer_s`.
+const EXCHANGES: u32 = 4;
 
 /// Whether a BMC answers there.
 pub async fn presence(address: SocketAddr) -> Result<(), Miss> {
@@ -78,37 +81,82 @@ async fn ipmitool(
     // The least level that the words need, so an account that may only read works for looks.
     let level = if matches!(purpose, Purpose::Switch { .. }) { "OPERATOR" } else { "USER" };
     let mut command = child::command("ipmitool");
-    command.args(["-I", "lanplus", "-C", &cipher.to_string(), "-N", "1", "-R", "2", "-L", level]);
+    command.args(["-I", "lanplus", "-C", &cipher.to_string(), "-L", level]);
+    let wait_s = conversation.bmc.answer_s.unwrap_or(1).max(1);
+    command.args(["-N", &wait_s.to_string(), "-R", "2"]);
     command.args(["-H", &address.ip().to_string(), "-p", &address.port().to_string()]);
     // Arguments are for all users to see; the environment is not.
     command.args(["-U", &login.user, "-E"]).env("IPMI_PASSWORD", &login.secret).args(words);
-    child::run(command, conversation.answer_time(), OUTPUT_BYTES_MAX).await
+    // A login and one command are several exchanges, each of which may be slow.
+    let limit = conversation.answer_time().max(EXCHANGES * Duration::from_secs(wait_s.into()));
+    child::run(command, limit, OUTPUT_BYTES_MAX).await
 }
 
 /// The power, and the cipher suite with which the login worked.
 async fn read_power(conversation: &mut Conversation<'_>) -> Result<(u8, Power), Miss> {
-    conversation.memory.may_try(conversation.login, "")?;
+    conversation.may_log_in("")?;
     let noted = conversation.target.pins.cipher.filter(|_| conversation.purpose != Purpose::Trust);
+    let others = CIPHERS.into_iter().filter(|cipher| Some(*cipher) != noted);
     let mut ended = Ended::default();
-    for cipher in noted.map_or(CIPHERS.to_vec(), |cipher| vec![cipher]) {
-        ended = ipmitool(conversation, cipher, &["chassis", "power", "status"]).await?;
-        let word = ended.output.trim().strip_prefix("Chassis Power is ");
+    for cipher in noted.into_iter().chain(others) {
+        // Only with -v does ipmitool say at which step a login failed.
+        ended = ipmitool(conversation, cipher, &["-v", "chassis", "power", "status"]).await?;
+        let mut lines = ended.output.lines();
+        let word = lines.find_map(|line| line.trim().strip_prefix("Chassis Power is "));
         if let Some(power) = word.and_then(Power::named) {
+            conversation.memory.logins.note_accepted(conversation.login, "");
             return Ok((cipher, power));
         }
-        // A BMC refuses a suite when the session is opened, before any password is tried.
-        if !ended.errors.contains("open session response") {
+        if LoginFailure::of(&ended.errors) != Some(LoginFailure::Suite) {
             break;
         }
     }
-    presence(conversation.address).await?;
-    Err(match ended.errors.trim() {
-        _ if ended.is_late => Fault::Silent.because("the BMC did not answer ipmitool in time"),
-        text if text.contains("Unable to establish") && !text.contains("open session response") => {
-            conversation.memory.deny(conversation.login, "")
+    let login = conversation.login;
+    Err(match LoginFailure::of(&ended.errors) {
+        Some(LoginFailure::Denied) => conversation.memory.logins.note_denied(login, "", ""),
+        Some(LoginFailure::BmcKey) => Fault::Refused
+            .because("the BMC wants a BMC key (Kg); remove that key, or use `kind: redfish`"),
+        Some(LoginFailure::Suite) if ended.errors.contains("Error in open session") => {
+            Fault::Failed.because("the BMC opens no session with the cipher suites 17 and 3")
         }
-        text => Fault::Failed.because(format!("ipmitool: {text}")),
+        Some(LoginFailure::Suite | LoginFailure::Late) => {
+            Fault::Silent.because("the BMC did not answer the login in time; see bmc.answer_s")
+        }
+        None if ended.is_late => Fault::Silent.because("the BMC did not answer ipmitool in time"),
+        None => Fault::Failed.because(format!("ipmitool: {}", ended.errors.trim())),
     })
+}
+
+/// The step at which a login failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LoginFailure {
+    /// The BMC refused or ignored the cipher suite, before any password was tried.
+    Suite,
+    /// The BMC did not answer a later step.
+    Late,
+    /// The user or the password is wrong.
+    Denied,
+    /// The password is right, and the session's key is not.
+    BmcKey,
+}
+
+impl LoginFailure {
+    /// Reads the messages of `ipmitool -v`. `None` if a session was opened, or the BMC has no room.
+    fn of(errors: &str) -> Option<LoginFailure> {
+        let has = |text: &str| errors.contains(text);
+        // A late answer arrives during the next try, and fails there like a wrong password.
+        if has("no response from RAKP") || has("Unexpected RAKP") {
+            Some(LoginFailure::Late)
+        } else if !has("Unable to establish") || has("insufficient resources") {
+            None
+        } else if has("RAKP 4 message has invalid integrity") {
+            Some(LoginFailure::BmcKey)
+        } else if has("RAKP 2 HMAC is invalid") || has("message indicates an error") {
+            Some(LoginFailure::Denied)
+        } else {
+            Some(LoginFailure::Suite)
+        }
+    }
 }
 
 /// Which machine it is, as far as the BMC has a system GUID and an inventory.

@@ -3,6 +3,7 @@
 mod https;
 mod inventory;
 mod ipmi;
+pub mod logins;
 mod redfish;
 pub mod tls;
 mod update;
@@ -11,6 +12,8 @@ mod upload;
 use crate::limits::with_socket;
 use crate::memo::lock;
 use crate::{credential, net};
+use logins::LoginPacer;
+pub use logins::PAUSE_AFTER_DENIAL;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -21,8 +24,8 @@ use tiebeam_devices::entry::{Bmc, Pins, Protocol, Target};
 use tiebeam_devices::firmware::inventory::{Depth, Inventory};
 use tiebeam_devices::order::{Login, Logins, System};
 
-/// BMCs lock accounts and addresses after a few wrong passwords.
-pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
+/// The longest pause after a denied login for a machine that is to get its power back.
+const PAUSE_BEFORE_ON: Duration = Duration::from_secs(3);
 /// Seconds for an answer, unless the profile says more.
 const ANSWER_S: u16 = 10;
 
@@ -32,31 +35,11 @@ static MEMORIES: Mutex<BTreeMap<SocketAddr, Arc<tokio::sync::Mutex<Memory>>>> =
 
 #[derive(Default)]
 struct Memory {
-    /// When a login was denied, by the credential's revision and the BMC's key.
-    denied: BTreeMap<(u64, String), Instant>,
+    logins: LoginPacer,
     /// Whether the BMC takes sessions only.
     needs_session: bool,
     /// When the BMC was last silent. The other systems behind it need not wait for that again.
     silence: Option<(Instant, Miss)>,
-}
-
-impl Memory {
-    fn may_try(&self, login: &Login, key: &str) -> Result<(), Miss> {
-        match self.denied.get(&(login.revision, key.to_owned())) {
-            Some(when) if when.elapsed() < PAUSE_AFTER_DENIAL => Err(denial()),
-            _ => Ok(()),
-        }
-    }
-
-    fn deny(&mut self, login: &Login, key: &str) -> Miss {
-        self.denied.insert((login.revision, key.to_owned()), Instant::now());
-        denial()
-    }
-}
-
-/// The cell of a BMC that did not take the password.
-pub fn denial() -> Miss {
-    Fault::Refused.because("the BMC denied the login; credential_set ends the pause of 10 minutes")
 }
 
 /// What a conversation is for.
@@ -108,6 +91,15 @@ impl Conversation<'_> {
         Duration::from_secs(self.bmc.answer_s.unwrap_or(ANSWER_S).into())
     }
 
+    /// Refuses a login that is in its pause after a denial.
+    fn may_log_in(&mut self, key: &str) -> Result<(), Miss> {
+        let pause_max = match self.purpose {
+            Purpose::Switch { to: Power::On, .. } => PAUSE_BEFORE_ON,
+            _ => PAUSE_AFTER_DENIAL,
+        };
+        self.memory.logins.may_try(self.login, key, pause_max)
+    }
+
     /// Addresses of BMCs move, and a look at the wrong machine would be a lie.
     fn check_identity(&self, seen: &System) -> Result<(), Miss> {
         let other = self.target.is.contradiction(&seen.is);
@@ -142,10 +134,23 @@ pub async fn talk(target: &Target, logins: &Logins, purpose: Purpose<'_>) -> Res
     if let Some((_, miss)) = memory.silence.as_ref().filter(|(when, _)| *when > asked) {
         return Err(miss.clone());
     }
-    let conversation = Conversation { target, bmc, address, login, memory, purpose };
-    let report = match bmc.kind {
-        Protocol::Redfish => with_socket(Box::pin(redfish::talk(conversation))).await,
-        Protocol::Ipmi => Box::pin(ipmi::talk(conversation)).await,
+    // `device_trust` notes these after a login, and a job looks at the BMC before it acts.
+    memory.logins.is_first_proven = target.pins.system.is_some()
+        || target.pins.cipher.is_some()
+        || matches!(purpose, Purpose::Switch { .. } | Purpose::Update(_));
+    let mut has_retried = false;
+    let report = loop {
+        let conversation = Conversation { target, bmc, address, login, memory, purpose };
+        let report = match bmc.kind {
+            Protocol::Redfish => with_socket(Box::pin(redfish::talk(conversation))).await,
+            Protocol::Ipmi => Box::pin(ipmi::talk(conversation)).await,
+        };
+        // An error means that nothing was sent, so the whole conversation can be repeated.
+        match memory.logins.take_retry().filter(|_| report.is_err() && !has_retried) {
+            Some(pause) => tokio::time::sleep(pause).await,
+            None => break report,
+        }
+        has_retried = true;
     };
     let silence = report.as_ref().err().filter(|miss| miss.fault == Fault::Silent);
     memory.silence = silence.map(|miss| (Instant::now(), miss.clone()));

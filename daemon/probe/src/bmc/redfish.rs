@@ -16,6 +16,10 @@ use tiebeam_devices::select::texts;
 pub const ROOT: &str = "/redfish/v1/";
 /// Members of a collection that are looked at: a server full of disks has 100 firmware items.
 const MEMBERS_MAX: usize = 256;
+/// Pages of a collection. Links that run in a circle end here.
+const PAGES_MAX: usize = 64;
+/// Statuses after which the same power request cannot work either.
+const FINAL_STATUSES: [u16; 10] = [301, 307, 308, 403, 404, 405, 412, 415, 428, 501];
 
 /// Has one conversation.
 pub async fn talk(conversation: Conversation<'_>) -> Result<Report, Miss> {
@@ -104,7 +108,12 @@ async fn read(client: &mut Client<'_>, path: &str) -> Result<Value, Miss> {
 /// The paths of the systems; for a controller without systems, the path of its enclosure.
 async fn listed(client: &mut Client<'_>) -> Result<Vec<String>, Miss> {
     // The root needs no login, so a web server that is no BMC never sees a password.
-    let root = client.get_public(ROOT).await?;
+    let answer = client.get_public(ROOT).await?;
+    if matches!(answer.status().as_u16(), 401 | 403 | 429 | 500..) {
+        let why = format!("the service root answers {}", client.said(&answer));
+        return Err(Fault::Failed.because(why));
+    }
+    let root = answer.into_body();
     if !root["RedfishVersion"].is_string() {
         return Err(Fault::Failed.because("no Redfish service answers there"));
     }
@@ -128,9 +137,35 @@ pub async fn linked(client: &mut Client<'_>, link: &Value) -> Result<Value, Miss
 
 /// The paths in the collection behind a link.
 pub async fn members(client: &mut Client<'_>, link: &Value) -> Result<Vec<String>, Miss> {
-    let collection = linked(client, link).await?;
-    let links = collection["Members"].as_array().into_iter().flatten();
-    Ok(links.filter_map(|link| text(&link["@odata.id"])).take(MEMBERS_MAX).collect())
+    let entries = entries(client, link).await?;
+    let paths = Vec::from_iter(entries.iter().filter_map(|entry| text(&entry["@odata.id"])));
+    if paths.len() > MEMBERS_MAX {
+        return Err(Fault::Failed.because(format!("the BMC lists more than {MEMBERS_MAX} members")));
+    }
+    Ok(paths)
+}
+
+/// The members of the collection behind a link, from all of its pages.
+pub async fn entries(client: &mut Client<'_>, link: &Value) -> Result<Vec<Value>, Miss> {
+    let mut entries = Vec::new();
+    let mut pages = Vec::new();
+    let mut next = link["@odata.id"].as_str().map(str::to_owned);
+    while let Some(path) = next.filter(|path| !pages.contains(path)) {
+        if pages.len() == PAGES_MAX {
+            let why = format!("{} has more than {PAGES_MAX} pages", pages[0]);
+            return Err(Fault::Failed.because(why));
+        }
+        let mut page = client.get(&path).await?;
+        next = text(&page["Members@odata.nextLink"]).or(text(&page["@odata.nextLink"]));
+        if let Some(Value::Array(members)) = page.get_mut("Members").map(Value::take) {
+            entries.extend(members);
+        }
+        pages.push(path);
+    }
+    // A list that changes between two pages repeats a member.
+    let mut seen = std::collections::BTreeSet::new();
+    entries.retain(|entry| seen.insert(entry["@odata.id"].to_string()));
+    Ok(entries)
 }
 
 fn describe(path: &str, resource: &Value) -> System {
@@ -148,9 +183,15 @@ fn describe(path: &str, resource: &Value) -> System {
             uuid: uuid.map(|uuid| uuid.to_lowercase()),
         },
         power: field("PowerState").map(known),
-        health: text(&resource["Status"]["HealthRollup"]).or(text(&resource["Status"]["Health"])),
+        health: worst_health(&resource["Status"]),
         ..System::default()
     }
+}
+
+/// Some BMCs leave the system's own health out of its rollup.
+fn worst_health(status: &Value) -> Option<String> {
+    let severity = |word: &String| ["OK", "Warning"].iter().position(|w| w == word).unwrap_or(2);
+    ["Health", "HealthRollup"].iter().filter_map(|key| text(&status[key])).max_by_key(severity)
 }
 
 fn reset_action(system: &Value) -> &Value {
@@ -184,13 +225,21 @@ async fn reset(
     to: Power,
     needed_s: u64,
 ) -> Result<String, Miss> {
-    let place = reset_action(system)["target"].as_str();
-    let place = place.ok_or_else(|| Fault::Refused.because("the BMC offers no power action"))?;
+    let Some(place) = reset_action(system)["target"].as_str() else {
+        return Err(Fault::Refused.because(match system["Actions"].get("#Chassis.Reset") {
+            Some(_) => {
+                "the BMC offers only Chassis.Reset, which is not used: it switches every machine \
+                 in the enclosure"
+            }
+            None => "the BMC offers no power action",
+        }));
+    };
     let listed = reset_types(client, system).await?;
     let fitting: &[&str] = match to {
         Power::On => &["On", "ForceOn"],
         Power::Off => &["ForceOff"],
-        Power::SoftOff => &["GracefulShutdown"],
+        // HPE Cray EX lists `Off` beside `ForceOff`, for the same.
+        Power::SoftOff => &["GracefulShutdown", "Off"],
         Power::Reset => &["ForceRestart"],
     };
     let is_listed = |kind: &&&str| listed.is_empty() || listed.iter().any(|one| one == **kind);
@@ -198,23 +247,19 @@ async fn reset(
         return Err(Fault::Refused.because(format!("the BMC offers only {}", listed.join(", "))));
     };
     expiry::check(needed_s)?;
-    let answer = match client.post(place, &json!({"ResetType": kind})).await {
-        Ok(answer) => answer,
-        // The request may have arrived.
-        Err(miss) => return Ok(format!("{kind}: {miss}")),
-    };
-    let said = format!("{kind}: {}", said(client, &answer));
-    match answer.status().as_u16() {
-        401 | 403 => Err(Fault::Refused.because(said)),
-        _ => Ok(said),
+    let answer =
+        match client.post(place, &json!({"ResetType": kind}), system["@odata.etag"].as_str()).await
+        {
+            Ok(answer) => answer,
+            // The request may have arrived.
+            Err(miss) => return Ok(format!("{kind}: {miss}")),
+        };
+    let said = format!("{kind}: {}", client.said(&answer));
+    if answer.status() == http::StatusCode::UNAUTHORIZED {
+        return Err(client.deny(&said));
     }
-}
-
-/// The status of an answer, with the BMC's words if it is an error.
-pub fn said(client: &Client<'_>, answer: &http::Response<Value>) -> String {
-    let error = &answer.body()["error"];
-    let detail = &error["@Message.ExtendedInfo"][0];
-    let message = text(&detail["Message"]).or(text(&error["message"])).unwrap_or_default();
-    let id = text(&detail["MessageId"]).map(|id| format!("({id})")).unwrap_or_default();
-    cell::line(&format!("{} {} {id}", answer.status(), client.conversation.login.mask(&message)))
+    if FINAL_STATUSES.contains(&answer.status().as_u16()) {
+        return Err(Fault::Refused.because(said));
+    }
+    Ok(said)
 }

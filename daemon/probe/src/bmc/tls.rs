@@ -8,7 +8,9 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{AlertDescription, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
+};
 use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
@@ -55,6 +57,7 @@ impl ServerCertVerifier for ProofOfKey {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls12_signature(message, leaf, signed, &PROVIDER.signature_verification_algorithms)
+            .or_else(|error| verify_by_key(message, leaf, signed, error))
     }
 
     fn verify_tls13_signature(
@@ -64,11 +67,47 @@ impl ServerCertVerifier for ProofOfKey {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls13_signature(message, leaf, signed, &PROVIDER.signature_verification_algorithms)
+            .or_else(|error| verify_by_key(message, leaf, signed, error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         PROVIDER.signature_verification_algorithms.supported_schemes()
     }
+}
+
+/// Checks a signature of the handshake for a certificate that rustls cannot read, such as one of
+/// X.509 version 1. A pin is about the key alone. For any other certificate `error` stands.
+fn verify_by_key(
+    message: &[u8],
+    leaf: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    error: Error,
+) -> Result<HandshakeSignatureValid, Error> {
+    let (Err(_), Ok((_, certificate))) =
+        (ParsedCertificate::try_from(leaf), x509_parser::parse_x509_certificate(leaf))
+    else {
+        return Err(error);
+    };
+    let key = &certificate.public_key().subject_public_key.data;
+    let mut schemes = PROVIDER.signature_verification_algorithms.mapping.iter();
+    let scheme = schemes.find(|(scheme, _)| *scheme == signed.scheme);
+    let mut algorithms = scheme.into_iter().flat_map(|(_, algorithms)| *algorithms);
+    if algorithms.any(|one| one.verify_signature(key, message, signed.signature()).is_ok()) {
+        return Ok(HandshakeSignatureValid::assertion());
+    }
+    Err(CertificateError::BadSignature.into())
+}
+
+/// The SHA-256 of a certificate's SubjectPublicKeyInfo.
+fn pin(leaf: &CertificateDer<'_>) -> Result<String, Error> {
+    let digest = match ParsedCertificate::try_from(leaf) {
+        Ok(parsed) => Sha256::digest(parsed.subject_public_key_info()),
+        Err(error) => {
+            let (_, certificate) = x509_parser::parse_x509_certificate(leaf).map_err(|_| error)?;
+            Sha256::digest(certificate.public_key().raw)
+        }
+    };
+    Ok(format!("sha256:{}", hex(&digest)))
 }
 
 /// Connects; the handshake may take `limit`.
@@ -90,8 +129,7 @@ pub async fn connect(bmc: &Bmc, address: SocketAddr, limit: Duration) -> Result<
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let (leaf, links) =
         chain.split_first().ok_or_else(|| failure(&Error::NoCertificatesPresented))?;
-    let parsed = ParsedCertificate::try_from(leaf).map_err(|error| failure(&error))?;
-    let key = format!("sha256:{}", hex(&Sha256::digest(parsed.subject_public_key_info())));
+    let key = pin(leaf).map_err(|error| failure(&error))?;
     let is_vouched_for = bmc.authority.as_deref().and_then(verifier).is_some_and(|verifier| {
         verifier.verify_server_cert(leaf, links, &name, &[], UnixTime::now()).is_ok()
     });
@@ -107,11 +145,18 @@ fn verifier(authority: &str) -> Option<Arc<WebPkiServerVerifier>> {
 
 fn failure(error: &Error) -> Miss {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
+    const KEYS: &str = "an RSA key of 2,048 bits or more, P-256 or P-384, but not P-521";
     Fault::Failed.because(match error {
-        Error::PeerIncompatible(_)
-        | Error::InvalidCertificate(_)
-        | Error::AlertReceived(HandshakeFailure | InsufficientSecurity | ProtocolVersion) => {
+        Error::PeerIncompatible(_) | Error::AlertReceived(ProtocolVersion) => {
             format!("its TLS is too old; use kind: ipmi ({error})")
+        }
+        // The alert does not say which of the two the BMC lacks.
+        Error::AlertReceived(HandshakeFailure | InsufficientSecurity) => format!(
+            "the BMC refuses the TLS handshake: its certificate needs {KEYS}, and it needs a \
+             cipher with ECDHE and AES-GCM; else use kind: ipmi ({error})"
+        ),
+        Error::InvalidCertificate(_) => {
+            format!("the BMC's certificate cannot be used: it needs {KEYS} ({error})")
         }
         _ => format!("no TLS: {error}"),
     })

@@ -2,7 +2,7 @@
 
 use super::https::{Client, Payload, location};
 use super::inventory::{manager, update_action};
-use super::redfish::{ROOT, allowed, linked, said};
+use super::redfish::{ROOT, allowed, linked};
 use super::upload;
 use crate::expiry;
 use http::{Method, Response};
@@ -36,11 +36,11 @@ pub async fn send(
     let place = place.ok_or_else(|| Fault::Refused.because("the BMC offers no such action"))?;
     client.reconnect().await?;
     expiry::check(update.answer_s())?;
-    let limit = Duration::from_secs(update.answer_s());
-    Ok(match client.act((method, &place), body, limit).await {
+    client.allow(Duration::from_secs(update.answer_s()));
+    Ok(match client.send(method, &place, body).await {
         Ok(answer) => {
             let status = Some(answer.status().as_u16());
-            Receipt { status, said: said(client, &answer), task: task_of(&answer) }
+            Receipt { status, said: client.said(&answer), task: task_of(&answer) }
         }
         // The request may have arrived.
         Err(miss) => Receipt { said: miss.why, ..Receipt::default() },

@@ -84,5 +84,9 @@ async fn payload(
     let bytes = upload.file.bytes + (before.len() + after.len()) as u64;
     let whole = |text: String| stream::iter((!text.is_empty()).then(|| Ok(Bytes::from(text))));
     let frames = whole(before).chain(pieces).chain(whole(after)).map_ok(Frame::data);
-    Ok(Payload { about: Some((kind, bytes)), body: StreamBody::new(frames).boxed_unsync() })
+    Ok(Payload {
+        about: Some((kind, bytes)),
+        body: StreamBody::new(frames).boxed_unsync(),
+        if_match: None,
+    })
 }

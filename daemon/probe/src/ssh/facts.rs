@@ -9,9 +9,16 @@ use tiebeam_devices::entry::Target;
 use tiebeam_devices::order::Logins;
 use tiebeam_devices::program::number;
 
-/// `$t` ends a look at a dead file server, so such looks do not pile up on the device.
-const PRELUDE: &str =
-    "set -f; export LC_ALL=C; t=; command -v timeout >/dev/null && t='timeout -s KILL 4';";
+const PRELUDE: &str = "set -f; export LC_ALL=C;";
+/// Sets `$t`, which ends a look at a dead file server, so such looks do not pile up on the device.
+/// The `timeout` of BusyBox before 1.30 needs `-t`.
+const FIND_TIMEOUT: &str = "for t in 'timeout -s KILL 4' 'timeout -t 4 -s KILL' ''; do \
+                            $t true 2>/dev/null && break; done;";
+/// Does what `mountpoint "$1"` does, where that program is missing. The kernel escapes blanks.
+const IS_MOUNTED: &str = concat!(
+    r#"cd -P "$1" || exit 1; grep -qF " $(pwd -P | sed 's/ /\\040/g') " /proc/mounts || "#,
+    r#"{ echo "$1 is not a mountpoint"; exit 1; }"#
+);
 /// The exit status of a program that `timeout` killed.
 const KILLED: &str = "137";
 
@@ -34,7 +41,12 @@ fn source(target: &Target, check: &Check) -> Option<String> {
         )
         .to_owned(),
         Check::Df(path) => format!("$t df -Pk {}", quoted(path)),
-        Check::Mount(path) => format!("$t mountpoint {}", quoted(path)),
+        Check::Mount(path) => format!(
+            "if command -v mountpoint >/dev/null; then $t mountpoint {path}; \
+             else $t sh -c {} sh {path}; fi",
+            quoted(IS_MOUNTED),
+            path = quoted(path)
+        ),
         _ => return None,
     })
 }
@@ -45,7 +57,9 @@ pub async fn ask(target: &Target, logins: &Logins, checks: &[&Check]) -> Facts {
     let facts = checks.iter().enumerate().filter_map(|(at, check)| {
         Some(format!(" (o=$(exec 2>&1; {}); echo fact {at} $? $o) &", source(target, check)?))
     });
-    let script = format!("{PRELUDE}{} wait", facts.collect::<String>());
+    let facts: String = facts.collect();
+    let find_timeout = if facts.contains("$t ") { FIND_TIMEOUT } else { "" };
+    let script = format!("{PRELUDE}{find_timeout}{facts} wait");
     let ended = super::run(target, logins, &script, LIMIT).await?;
     let cells = checks.iter().enumerate().map(|(at, check)| {
         let mark = format!("fact {at} ");

@@ -13,6 +13,8 @@ use tokio::process::Command;
 
 /// Time for a login.
 pub const LIMIT: Duration = Duration::from_secs(8);
+/// The exit status of ssh for a failure of its own.
+const SSH_FAILED: i32 = 255;
 /// The first line of every script: it proves the login whatever the script does afterwards.
 const GREETING: &str = "tiebeam-logged-in\n";
 /// The host's name in a file of known hosts that holds one pin.
@@ -27,7 +29,7 @@ static EXCHANGES: Memo<Option<String>> = Memo::new();
 
 /// Options that no site may change: a shared connection would pass by the pin, and a device gets no
 /// way back to the member.
-const OPTIONS: [&str; 9] = [
+const OPTIONS: [&str; 10] = [
     "BatchMode=yes",
     "ClearAllForwardings=yes",
     "ConnectTimeout=6",
@@ -36,11 +38,12 @@ const OPTIONS: [&str; 9] = [
     "ForwardX11=no",
     "HashKnownHosts=no",
     "LogLevel=INFO",
+    "RemoteCommand=none",
     "UpdateHostKeys=no",
 ];
 
 /// What ssh's messages mean. The first that fits counts.
-const MESSAGES: [(&str, Fault, &str); 10] = [
+const MESSAGES: [(&str, Fault, &str); 12] = [
     ("IDENTIFICATION HAS CHANGED", Fault::Changed, "the host key has changed; see device_trust"),
     (
         "Host key verification failed",
@@ -51,7 +54,9 @@ const MESSAGES: [(&str, Fault, &str); 10] = [
     ("Permission denied (", Fault::Refused, "the ssh login is denied"),
     ("Too many authentication", Fault::Refused, "the ssh login is denied"),
     ("Connection refused", Fault::Refused, "the port of ssh is closed"),
-    ("timed out", Fault::Silent, "no answer to ssh"),
+    ("Connection timed out", Fault::Silent, "no answer to ssh"),
+    ("Operation timed out", Fault::Silent, "no answer to ssh"),
+    ("Timeout, server ", Fault::Silent, "no answer to ssh"),
     ("No route to host", Fault::Silent, "no answer to ssh"),
     ("Connection closed", Fault::Refused, "sshd closed the connection"),
     ("Connection reset", Fault::Refused, "sshd closed the connection"),
@@ -125,12 +130,18 @@ async fn call(
     child::run(ssh, limit, OUTPUT_BYTES_MAX).await
 }
 
+/// Why there was no login. The server's banner stands among ssh's messages and may hold any words,
+/// so the messages count only if ssh itself has failed.
 fn why_not(ended: &Ended) -> Miss {
+    let printed = ended.output.trim();
+    if !printed.is_empty() || ended.status.is_some_and(|status| status != SSH_FAILED) {
+        let said = if printed.is_empty() { ended.complaint() } else { printed };
+        return Fault::Refused.because(format!("the login runs no `sh`: {said}"));
+    }
     match MESSAGES.iter().find(|(message, ..)| ended.errors.contains(message)) {
         Some((_, fault, why)) => fault.because(why),
         None if ended.is_late => Fault::Silent.because("no answer to ssh"),
-        None if ended.status == Some(255) => Fault::Failed.because(ended.complaint()),
-        None => Fault::Refused.because(format!("the login has no shell: {}", ended.complaint())),
+        None => Fault::Failed.because(ended.complaint()),
     }
 }
 

@@ -134,6 +134,9 @@ async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
     }
     let waits = engine.waiting.begin(user_of(&call))?;
     let _awaits = Awaits::begin(&engine.cluster);
+    // Admission makes strings of the numbers in lists, so the job itself cannot warn of those.
+    let declaration = tiebeam_jobs::find_any(a.text(0)?).map(|job| &job.declaration);
+    let numbers = declaration.map(|job| tiebeam_core::admit::number_warnings(job, &kwargs.params));
     let started = submit::start(&engine, &call, a.text(0)?, kwargs).await?;
     let until = wait.map(|wait| tokio::time::Instant::now() + wait);
     let record = match started.record {
@@ -150,7 +153,13 @@ async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
         }
     };
     drop(waits);
-    to_json(&answer.unwrap_or_else(|| ResultObject::unfinished(&started.id)))
+    let mut answer = answer.unwrap_or_else(|| ResultObject::unfinished(&started.id));
+    for warning in numbers.into_iter().flatten() {
+        if !answer.result_warnings.contains(&warning) {
+            answer.result_warnings.push(warning);
+        }
+    }
+    to_json(&answer)
 }
 
 /// The log index of a change that has no committed stamp yet.

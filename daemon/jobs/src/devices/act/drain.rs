@@ -10,9 +10,10 @@ use tiebeam_devices::act::{DRAIN_MARK, Draining, NOT_RESPONDING, Step};
 use tiebeam_devices::cell::{Fault, Miss};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::order::{Question, Survey};
+use tiebeam_devices::slurm;
 use tiebeam_proto::Outcome;
 
-/// Seconds for one `sinfo`.
+/// Seconds for one `sinfo` and one `squeue`.
 const LOOK_S: u64 = 20;
 /// Seconds for which the parts of a fleet share one `sinfo`.
 const SHARED_S: u64 = 2;
@@ -33,12 +34,16 @@ pub(crate) struct Seat {
     /// That reason, unless a job of this cluster gave it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign_reason: Option<String>,
+    /// The jobs that `squeue` lists there. A member of an older version counts none.
+    #[serde(default)]
+    jobs: u64,
 }
 
 impl Seat {
     /// Whether jobs run there.
     pub fn has_jobs(&self) -> bool {
-        ["alloc", "mix", "completing", "draining", "failing"].iter().any(|w| self.state.contains(w))
+        // The word counts too, because `PrivateData=jobs` hides other users' jobs from `squeue`.
+        self.jobs > 0 || slurm::shows_jobs(&self.state)
     }
 }
 
@@ -46,16 +51,28 @@ impl Seat {
 pub(crate) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, Miss> {
     let (entry, target) = (&machine.device.entry, &machine.device.target);
     entry.scheduler.ok_or_else(|| Fault::Skipped.because("the device has no scheduler"))?;
-    let survey =
-        Survey { question: Question::Slurm, timeout_s: LOOK_S, max_age_s, ..Survey::default() };
+    let survey = Survey {
+        question: Question::Slurm,
+        timeout_s: LOOK_S,
+        max_age_s,
+        counts_jobs: true,
+        ..Survey::default()
+    };
     let via = survey::via_slurm(&entry.members());
     let (member, nodes) = survey::ask_any(machine.run, &via, survey).await?;
     let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
     let (node, found) = found.ok_or_else(|| Fault::Failed.because("Slurm has no such node"))?;
     let state = found.value(&Check::Slurm).as_str().unwrap_or_default().to_owned();
     let reason = found.value(&Check::Reason).as_str().filter(|reason| *reason != NOT_RESPONDING);
-    let foreign_reason = reason.filter(|text| !text.starts_with(DRAIN_MARK)).map(str::to_owned);
-    Ok(Seat { member, node: node.clone(), state, has_reason: reason.is_some(), foreign_reason })
+    let reason = reason.filter(|_| !slurm::takes_jobs(&state));
+    Ok(Seat {
+        member,
+        node: node.clone(),
+        has_reason: reason.is_some(),
+        foreign_reason: reason.filter(|text| slurm::drain_job(text).is_none()).map(str::to_owned),
+        jobs: found.value(&Check::Jobs).as_u64().unwrap_or(0),
+        state,
+    })
 }
 
 /// Sends a change until it is known to have worked, or to be refused.

@@ -22,7 +22,7 @@ use tiebeam_proto::record::CommandRecord;
 /// Seconds for which a member that could act is waited for: a new master has heard nobody yet.
 const HEAR_S: u64 = 3;
 /// Lines of a command's output that a message has.
-const SAID_LINES: usize = 4;
+const SAID_LINES: usize = 8;
 /// The key of the end that a job has decided on, and that no later run may reconsider.
 pub(crate) const GAVE_UP: &str = "gave-up";
 
@@ -96,12 +96,25 @@ pub(crate) struct Machine<'a> {
     /// The device.
     pub device: &'a Device,
     term: u64,
+    began_us: u64,
 }
 
 impl<'a> Machine<'a> {
     /// For one run of the job's function.
     pub fn new(run: &'a Run, registry: &'a Registry, call: &'a Call, device: &'a Device) -> Self {
-        Machine { run, registry, call, device, term: run.world().master().1 }
+        Machine {
+            run,
+            registry,
+            call,
+            device,
+            term: run.world().master().1,
+            began_us: run.world().clock_us(),
+        }
+    }
+
+    /// Seconds since this run of the job's function began.
+    pub fn age_s(&self) -> u64 {
+        self.run.world().clock_us().saturating_sub(self.began_us) / 1_000_000
     }
 
     /// The device's own name.

@@ -216,6 +216,8 @@ impl Attempt {
         }
         let since_s = machine.mark(&format!("{}-since-{nth}", self.key)).await?;
         let mut watch = self.resume_watch(machine, since_s);
+        let is_by_bmc = matches!(&self.step, Step::Cycle { feeds, .. } if feeds.is_empty());
+        watch.may_be_off = is_by_bmc && self.sent != Sent::All && nth == 1;
         let look = async {
             loop {
                 let seen = machine.sight().await?;

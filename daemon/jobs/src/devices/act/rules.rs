@@ -15,10 +15,13 @@ use tiebeam_devices::entry::Device;
 use tiebeam_devices::hold::Hold;
 use tiebeam_devices::order::{Question, System};
 use tiebeam_devices::registry::Registry;
+use tiebeam_devices::slurm;
 use tiebeam_devices::state::DeviceState;
 
 /// Seconds for which a machine that starts or writes firmware is waited for.
 const AT_WORK_S: u64 = 1800;
+/// Seconds of waiting after which a machine that was free is checked again.
+const FREE_FOR_S: u64 = 30;
 
 /// Declines if there is a reason.
 pub(crate) fn decline_if(why: Option<String>) -> Result<(), JobError> {
@@ -63,9 +66,7 @@ pub(crate) async fn check(machine: &Machine<'_>) -> Result<System, JobError> {
         decline_if(why.map(|why| format!("{why}. `force` with a reason passes that")))?;
     }
     let system = identify(machine).await?;
-    decline_if(
-        in_use(machine).await?.map(|why| format!("it is in use: {why}; see `busy`, `drain`")),
-    )?;
+    check_free(machine).await?;
     Ok(system)
 }
 
@@ -93,30 +94,42 @@ pub(crate) fn check_permit(machine: &Machine<'_>) -> Result<(), JobError> {
     decline_if(permits.is_empty().then(|| "no valid permit covers it any more".to_owned()))
 }
 
-/// Only a machine that is up can be in use: the scheduler still shows jobs on a hung one.
+/// Declines an act that would end somebody's work.
+async fn check_free(machine: &Machine<'_>) -> Result<(), JobError> {
+    decline_if(in_use(machine).await?.map(|why| format!("{why}; see `busy`, `drain`")))
+}
+
+/// Why the machine is not known to be free.
 pub(crate) async fn in_use(machine: &Machine<'_>) -> Result<Option<String>, JobError> {
     let Machine { run, registry, call, device, .. } = machine;
     let ends_work = match &call.verb {
         Verb::Run(program) => registry.task("program", program)?.rekeys,
         _ => call.disturbs(),
     };
-    if !ends_work
-        || !device.target.can_be_up()
-        || run.flag("busy", false)
-        || run.flag("drain", false)
-    {
+    let has_scheduler = device.entry.scheduler.is_some();
+    let can_tell = has_scheduler || device.target.can_be_up();
+    if !ends_work || !can_tell || run.flag("busy", false) || run.flag("drain", false) {
         return Ok(None);
     }
     let seen = machine.sure_look(&[Check::State, Check::Jobs, Check::Users]).await?;
-    if seen.state != Some(DeviceState::Up) {
+    if seen.state == Some(DeviceState::Off) {
         return Ok(None);
     }
     let counted = |check: Check| {
         let count = seen.value(&check).as_u64().filter(|count| *count > 0)?;
-        Some(format!("{check} {count}"))
+        Some(format!("it is in use: {check} {count}"))
     };
+    let is_up = seen.state == Some(DeviceState::Up);
     let of_jobs = match drain::ask(machine, 0).await {
-        Ok(seat) => seat.has_jobs().then(|| format!("Slurm has jobs there ({})", seat.state)),
+        // Slurm goes on showing the jobs of a hung machine.
+        Ok(seat) if slurm::is_not_responding(&seat.state) && !is_up => None,
+        Ok(seat) if seat.has_jobs() => {
+            Some(format!("it is in use: Slurm has jobs there ({})", seat.state))
+        }
+        Ok(_) => None,
+        Err(miss) if has_scheduler && !seen.value(&Check::Jobs).is_u64() => {
+            Some(format!("it may be in use: no login counts its jobs, and {}", miss.why))
+        }
         Err(_) => counted(Check::Jobs),
     };
     Ok(of_jobs.or(counted(Check::Users)))
@@ -165,6 +178,9 @@ pub(crate) async fn gate(machine: &Machine<'_>) -> Result<u32, JobError> {
     wait_for_bmc(machine).await?;
     check_permit(machine)?;
     members::take_turn(machine).await?;
+    if !machine.job()?.has_acted() && machine.age_s() >= FREE_FOR_S {
+        check_free(machine).await?;
+    }
     let actor = machine.actor().await?;
     // Nothing waits between these checks and the intent.
     machine

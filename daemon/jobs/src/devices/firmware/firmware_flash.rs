@@ -17,7 +17,7 @@ pub(crate) static JOB: Job = Job {
                       attempts}`. firmware_update also drains machines and brings them back.",
         params: &options::with_handed_down::<13>(&[
             DEVICE,
-            Param::must("target", Type::IntOrLine, "as firmware_status names it"),
+            Param::must("target", Type::IntOrLine, "as firmware_status names it").strings_at(&[""]),
             Param::must("image", Type::Line, "a stored image"),
             Param::may("from", Type::Line, "the version that must run now"),
         ]),

@@ -28,7 +28,8 @@ pub(crate) static JOB: Job = Job {
             Param::must("from", Type::Line, "a path below images.folder, https://…, s3://VOLUME/…"),
             Param::may("tag", Type::Line, "the tag of what is added"),
             Param::may("image", Type::Line, "the name for a bare file"),
-            Param::may("fields", Type::Dict, "{component, fits, version, …} of a bare file"),
+            Param::may("fields", Type::Dict, "{component, fits, version, …} of a bare file")
+                .strings_at(&tiebeam_devices::firmware::image::STRING_FIELDS),
             Param::may("via", Type::Nodes, "the members that have or reach the files; any"),
         ],
         examples: &[r#"{"from": "r750-2026-10.zip"}"#],

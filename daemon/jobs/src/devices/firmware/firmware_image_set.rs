@@ -21,7 +21,8 @@ pub(crate) static JOB: Job = Job {
                       while a live job needs the image.",
         params: &[
             Param::must("image", Type::Line, "a stored image"),
-            Param::must("fields", Type::Dict, "{component, fits, version, order, tags, needs, …}"),
+            Param::must("fields", Type::Dict, "{component, fits, version, order, tags, needs, …}")
+                .strings_at(&tiebeam_devices::firmware::image::STRING_FIELDS),
             Param::may("force", Type::Bool, "although a snapshot needs this version; false"),
         ],
         examples: &[r#"{"image": "r750-bios-1.15.2", "fields": {"tags": ["tested"]}}"#],

@@ -103,5 +103,5 @@ async fn check_restart(
     members::check_named(machine, &machine.look(Question::Machine, &[]).await?)?;
     machine.hear(|| members::check_majority(machine, &[]).is_ok()).await;
     members::check_majority(machine, &[])?;
-    decline_if(acts::in_use(machine).await?.map(|why| format!("it is in use: {why}; see `busy`")))
+    decline_if(acts::in_use(machine).await?.map(|why| format!("{why}; see `busy`")))
 }

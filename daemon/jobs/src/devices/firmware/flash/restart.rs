@@ -96,7 +96,7 @@ async fn is_needed(operation: &Operation<'_>) -> Result<Option<Sight>, JobError>
                     let Some(why) = acts::in_use(operation.machine).await? else {
                         return check_well(operation.machine).await.and(Ok(Some(sight)));
                     };
-                    operation.pause(wait, 60, &format!("it is in use: {why}")).await?;
+                    operation.pause(wait, 60, &why).await?;
                     continue;
                 }
                 () => "it is not up, and may restart by itself",

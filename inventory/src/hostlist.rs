@@ -1,4 +1,4 @@
-//! Host lists as Slurm and pdsh write them: `n[0001-0100,0200].rack3,login1`.
+//! Host lists as Slurm, pdsh and ClusterShell write them: `n[0001-0100,0200].rack3,n[1-9/2]`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,17 +55,20 @@ fn expand_item(mut rest: &str, room: usize) -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-/// The numbers of `01-03,7`, each as wide as the first of its range.
+/// The numbers of `01-03,7,10-20/5`, each as wide as the first of its range.
 fn numbers(ranges: &str) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
     for range in ranges.split(',').map(str::trim) {
+        let (range, step) = range.split_once('/').unwrap_or((range, "1"));
+        let step = number(step).filter(|step| *step > 0).ok_or("a step is a number: [1-9/2]")?;
         let (low, high) = range.split_once('-').unwrap_or((range, range));
         let bounds = number(low).zip(number(high)).filter(|(first, last)| first <= last);
         let (first, last) = bounds.ok_or("a range has rising numbers, such as [01-20,30]")?;
-        if all.len() + (last - first) as usize >= NAMES_MAX {
+        if all.len() + ((last - first) / step) as usize >= NAMES_MAX {
             return Err(too_many());
         }
-        all.extend((first..=last).map(|number| format!("{number:0width$}", width = low.len())));
+        let numbers = (first..=last).step_by(step as usize);
+        all.extend(numbers.map(|number| format!("{number:0width$}", width = low.len())));
     }
     Ok(all)
 }
@@ -140,7 +143,10 @@ mod tests {
             assert_eq!(fold(names.split(' ')), list);
         }
         assert_eq!(expand("r[1-2]n[1-2]").unwrap(), ["r1n1", "r1n2", "r2n1", "r2n2"]);
-        for wrong in ["n[1", "n[]", "n[3-1]", "n[a-b]", "n[0-999999999]", "[1-999][1-999]"] {
+        assert_eq!(expand("n[01-09/4]").unwrap(), ["n01", "n05", "n09"]);
+        for wrong in
+            ["n[1", "n[1-9/0]", "n[]", "n[3-1]", "n[a-b]", "n[0-999999999]", "[1-999][1-999]"]
+        {
             assert!(expand(wrong).is_err(), "{wrong}");
         }
     }

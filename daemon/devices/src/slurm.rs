@@ -1,0 +1,102 @@
+//! The meaning of Slurm's words for a node's state and reason. The words are those of `sinfo -o %T`.
+
+use crate::act::{DRAIN_MARK, NOT_RESPONDING};
+
+/// Signs behind a state's word, such as `*` for a node that does not respond.
+const SIGNS: [char; 9] = ['*', '~', '#', '!', '%', '$', '@', '^', '-'];
+/// Reasons that Slurm gives by itself to a machine that restarts.
+const RESTART_REASONS: [&str; 2] = [NOT_RESPONDING, "Node unexpectedly rebooted"];
+/// Further texts that Slurm appends to a reason during a restart, each behind ` : `.
+const RESTART_ADDITIONS: [&str; 3] = ["Reboot ASAP", "reboot issued", "reboot timed out"];
+const FORMER_MARK: &str = " (was: ";
+
+fn word(state: &str) -> &str {
+    state.trim_end_matches(SIGNS).trim_end_matches('+')
+}
+
+/// Whether the word shows jobs. Other words may hide some, such as `idle` with a suspended job.
+pub fn shows_jobs(state: &str) -> bool {
+    ["alloc", "mix", "completing", "draining", "failing"].iter().any(|word| state.contains(word))
+}
+
+/// Whether the controller has lost contact with the node.
+pub fn is_not_responding(state: &str) -> bool {
+    state.contains('*')
+}
+
+/// Whether the node certainly is not drained. It may have a reason all the same.
+pub fn takes_jobs(state: &str) -> bool {
+    ["allocated", "completing", "idle", "mixed", "planned", "reserved"].contains(&word(state))
+}
+
+/// Whether the node certainly gets no new job. Words such as `reboot` and `maint` hide a drain.
+pub fn is_out_of_service(state: &str) -> bool {
+    ["down", "drained", "draining", "fail", "failing", "inval"].contains(&word(state))
+}
+
+/// Tiebeam's reason for a node that had another one, which stays readable.
+pub fn with_former_reason(ours: &str, former: &str) -> String {
+    format!("{ours}{FORMER_MARK}{former})")
+}
+
+/// The job id in a reason that Tiebeam gave, unless a person has edited that reason since.
+pub fn drain_job(reason: &str) -> Option<&str> {
+    // Some of Slurm's programs end a reason with its author and time: ` [root@2026-12-26T01:00]`.
+    let stamp = reason
+        .rsplit_once(" [")
+        .filter(|(_, stamp)| stamp.ends_with(']') && stamp.contains('@') && !stamp.contains(' '));
+    let marked = stamp.map_or(reason, |(text, _)| text).strip_prefix(DRAIN_MARK)?;
+    let (job, mut rest) = marked.split_at(marked.find(' ').unwrap_or(marked.len()));
+    tiebeam_core::job::parse_job_id(job)?;
+    if let Some(former) = rest.strip_prefix(FORMER_MARK) {
+        rest = former.rsplit_once(')')?.1;
+    }
+    let mut parts = rest.split(" : ");
+    parts.next().filter(|before| before.is_empty())?;
+    let is_slurms =
+        |part: &str| RESTART_REASONS.contains(&part) || RESTART_ADDITIONS.contains(&part);
+    parts.all(is_slurms).then_some(job)
+}
+
+/// Whether `resume` may lift this reason.
+pub fn is_of_restart(reason: &str) -> bool {
+    drain_job(reason).is_some() || RESTART_REASONS.contains(&reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unedited_mark_is_lifted() {
+        for (reason, is_lifted) in [
+            ("tiebeam job 1.5", true),
+            ("tiebeam job 1.5 : Not responding", true),
+            ("tiebeam job 1.5 : reboot issued [root@2026-12-26T01:00:00]", true),
+            ("tiebeam job 1.5 (was: new kernel) : reboot issued", true),
+            ("tiebeam job 1.5 (was: new kernel), bad DIMM", false),
+            ("Not responding", true),
+            ("tiebeam job 1.5 failed twice, bad DIMM", false),
+            ("tiebeam job 1.5 [bad DIMM]", false),
+            ("tiebeam job 1.5 : Low RealMemory", false),
+            ("tiebeam job failed", false),
+        ] {
+            assert_eq!(is_of_restart(reason), is_lifted, "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_state_says_that_a_node_is_drained_that_it_is_not_or_neither() {
+        for (state, takes, is_out) in [
+            ("allocated@", true, false),
+            ("allocated+", true, false),
+            ("idle*", true, false),
+            ("draining@", false, true),
+            ("down*", false, true),
+            ("reboot^", false, false),
+            ("maint", false, false),
+        ] {
+            assert_eq!((takes_jobs(state), is_out_of_service(state)), (takes, is_out), "{state}");
+        }
+    }
+}

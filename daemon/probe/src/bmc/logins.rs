@@ -1,0 +1,115 @@
+//! Paces the logins to one BMC. BMCs lock accounts after a few wrong passwords, but some also deny a
+//! right one now and then, above all after their own restart.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::order::Login;
+
+/// The pause for a login that is taken to be wrong.
+pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
+/// The pauses after the first denials in a row of a login that has worked.
+const SHORT_PAUSES: [Duration; 3] =
+    [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(30)];
+const DENIED: &str = "the BMC denied the login";
+
+/// Whether a failure is a denied login.
+pub fn is_denial(miss: &Miss) -> bool {
+    miss.why.starts_with(DENIED)
+}
+
+#[derive(Default)]
+struct History {
+    has_worked: bool,
+    denials_in_a_row: usize,
+    last_denial: Option<(Instant, Miss)>,
+}
+
+impl History {
+    fn pause(&self) -> Duration {
+        let short = SHORT_PAUSES.get(self.denials_in_a_row.saturating_sub(1));
+        short.filter(|_| self.has_worked).copied().unwrap_or(PAUSE_AFTER_DENIAL)
+    }
+}
+
+/// The history of each login, by the credential's revision and the BMC's key.
+#[derive(Default)]
+pub struct LoginPacer {
+    histories: BTreeMap<(u64, String), History>,
+    /// Whether the first login that this process tries is known to have worked before.
+    pub is_first_proven: bool,
+    /// The pause after which the last denied login is worth one more try in the same conversation.
+    retry_after: Option<Duration>,
+}
+
+impl LoginPacer {
+    fn history(&mut self, login: &Login, key: &str) -> &mut History {
+        let has_worked = self.is_first_proven && self.histories.is_empty();
+        let new = || History { has_worked, ..History::default() };
+        self.histories.entry((login.revision, key.to_owned())).or_insert_with(new)
+    }
+
+    /// Refuses a login during its pause, which is cut to `pause_max`.
+    pub fn may_try(&mut self, login: &Login, key: &str, pause_max: Duration) -> Result<(), Miss> {
+        let history = self.history(login, key);
+        match &history.last_denial {
+            Some((when, miss)) if when.elapsed() < history.pause().min(pause_max) => {
+                Err(miss.clone())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub fn note_accepted(&mut self, login: &Login, key: &str) {
+        *self.history(login, key) = History { has_worked: true, ..History::default() };
+    }
+
+    /// Begins a pause. `detail` is empty, or says what else the BMC answered.
+    pub fn note_denied(&mut self, login: &Login, key: &str, detail: &str) -> Miss {
+        let history = self.history(login, key);
+        history.denials_in_a_row += 1;
+        let pause = history.pause();
+        let way_out = match pause {
+            PAUSE_AFTER_DENIAL => "credential_set ends the pause of 10 minutes".to_owned(),
+            _ => format!("it has worked, and is tried again after {} s", pause.as_secs()),
+        };
+        let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
+        let miss = Fault::Refused.because(format!("{DENIED}{detail}; {way_out}"));
+        history.last_denial = Some((Instant::now(), miss.clone()));
+        self.retry_after = (pause == SHORT_PAUSES[0]).then_some(pause);
+        miss
+    }
+
+    /// The time to wait, if the last denial was a stray one that callers need not see.
+    pub fn take_retry(&mut self) -> Option<Duration> {
+        self.retry_after.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pauses_s(pacer: &mut LoginPacer, revision: u64) -> Vec<u64> {
+        let login = Login { revision, ..Login::default() };
+        let deny = |_| {
+            assert!(is_denial(&pacer.note_denied(&login, "key", "")));
+            assert!(pacer.may_try(&login, "key", PAUSE_AFTER_DENIAL).is_err());
+            assert!(pacer.may_try(&login, "key", Duration::ZERO).is_ok());
+            pacer.history(&login, "key").pause().as_secs()
+        };
+        (0..5).map(deny).collect()
+    }
+
+    #[test]
+    fn only_a_login_that_has_worked_is_tried_again_soon() {
+        let mut pacer = LoginPacer::default();
+        assert_eq!(pauses_s(&mut pacer, 1), [600; 5]);
+        pacer.note_accepted(&Login { revision: 1, ..Login::default() }, "key");
+        assert_eq!(pauses_s(&mut pacer, 1), [1, 2, 30, 600, 600]);
+
+        let mut restarted = LoginPacer { is_first_proven: true, ..LoginPacer::default() };
+        assert_eq!(pauses_s(&mut restarted, 1), [1, 2, 30, 600, 600]);
+        assert_eq!(pauses_s(&mut restarted, 2), [600; 5]);
+    }
+}

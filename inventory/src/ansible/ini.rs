@@ -1,0 +1,70 @@
+//! Ansible's INI syntax: `[group]` with hosts, `[group:vars]` and `[group:children]`.
+
+use super::{Model, Variables};
+use crate::builder::{Builder, Step};
+use crate::name;
+
+/// Group and kind of a line such as `[web:vars]`. `[1-4]` is a range of other formats.
+fn section(line: &str) -> Option<(&str, &str)> {
+    let inside = line.split(['#', ';']).next()?.trim().strip_prefix('[')?.strip_suffix(']')?;
+    let (group, kind) = inside.split_once(':').unwrap_or((inside, "hosts"));
+    let is_name = name::is_word(group, 255) && group.contains(|c: char| c.is_ascii_alphabetic());
+    is_name.then_some((group, kind))
+}
+
+pub fn is_section(line: &str) -> bool {
+    section(line).is_some()
+}
+
+pub(super) fn read(text: &str, model: &mut Model, builder: &mut Builder) -> Step {
+    let mut current = ("ungrouped", "hosts");
+    for (at, line) in text.lines().map(str::trim).enumerate() {
+        builder.line = at + 1;
+        if line.is_empty() || line.starts_with(['#', ';']) {
+            continue;
+        }
+        if let Some((group, kind)) = section(line) {
+            if !["hosts", "vars", "children"].contains(&kind) {
+                return Err(builder.error("a section is [group], [group:vars] or [group:children]"));
+            }
+            model.group(group, at + 1);
+            current = (group, kind);
+            continue;
+        }
+        match current {
+            (group, "vars") => {
+                let pair = line.split_once('=');
+                let (key, value) = pair.ok_or_else(|| builder.error("write name=value"))?;
+                let value = (at + 1, scalar(value.trim()));
+                model.group(group, at + 1).variables.insert(key.trim().to_owned(), value);
+            }
+            (group, "children") => {
+                let child = line.split([' ', '\t', '#']).next().unwrap_or_default();
+                model.group(child, at + 1).parents.insert(group.to_owned());
+            }
+            (group, _) => read_hosts(line, group, model, builder)?,
+        }
+    }
+    Ok(())
+}
+
+fn read_hosts(line: &str, group: &str, model: &mut Model, builder: &mut Builder) -> Step {
+    let words = shlex::split(line).ok_or_else(|| builder.error("a quote is not closed"))?;
+    let Some((pattern, pairs)) = words.split_first() else { return Ok(()) };
+    let mut variables = Variables::new();
+    for pair in pairs {
+        let form = || builder.error("write a host, then name=value; quote a value with blanks");
+        let (key, value) = pair.split_once('=').ok_or_else(form)?;
+        variables.insert(key.to_owned(), (builder.line, scalar(value)));
+    }
+    model.add_hosts(pattern, group, &variables, builder)
+}
+
+/// A value without its quotes. Ansible reads values as Python literals, so some are lists or maps.
+fn scalar(value: &str) -> Option<String> {
+    if value.starts_with(['[', '{']) && !value.starts_with("{{") {
+        return None;
+    }
+    let inside = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
+    Some(inside('"').or_else(|| inside('\'')).unwrap_or(value).to_owned())
+}

@@ -1,0 +1,174 @@
+//! Ansible's inventory. `ini` and `yaml` read its two syntaxes into one [`Model`], and the model
+//! gives each host its groups and its variables, in Ansible's order of precedence.
+
+mod ini;
+mod pattern;
+mod yaml;
+
+pub use ini::is_section;
+pub use yaml::has_groups;
+
+use crate::builder::{Builder, Step};
+use crate::columns::Field;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Groups that are nested more deeply than this are taken for a loop.
+const DEPTH_MAX: usize = 32;
+
+/// The line and the value of each variable. A list or map has no value here.
+type Variables = BTreeMap<String, (usize, Option<String>)>;
+
+#[derive(Default)]
+struct Host {
+    line: usize,
+    groups: BTreeSet<String>,
+    variables: Variables,
+}
+
+#[derive(Default)]
+struct Group {
+    line: usize,
+    parents: BTreeSet<String>,
+    variables: Variables,
+}
+
+#[derive(Default)]
+struct Model {
+    hosts: BTreeMap<String, Host>,
+    groups: BTreeMap<String, Group>,
+}
+
+pub fn read(text: &str, builder: &mut Builder) -> Step {
+    let mut model = Model::default();
+    match yaml::document(text) {
+        Ok(Some(groups)) => yaml::read(&groups, &mut model, builder)?,
+        Err(error) if yaml::is_meant(text) => return Err(error),
+        _ => ini::read(text, &mut model, builder)?,
+    }
+    model.build(builder)
+}
+
+impl Model {
+    fn group(&mut self, name: &str, line: usize) -> &mut Group {
+        self.groups.entry(name.to_owned()).or_insert_with(|| Group { line, ..Group::default() })
+    }
+
+    /// Puts the hosts of a pattern such as `n[01:20]:2222` into a group.
+    fn add_hosts(
+        &mut self,
+        pattern: &str,
+        group: &str,
+        variables: &Variables,
+        builder: &mut Builder,
+    ) -> Step {
+        let line = builder.line;
+        let (names, port) = pattern::expand(pattern, builder)?;
+        builder.count(names.len() * variables.len())?;
+        self.group(group, line);
+        for name in names {
+            let host = self.hosts.entry(name).or_insert_with(|| Host { line, ..Host::default() });
+            host.groups.insert(group.to_owned());
+            if let Some(port) = port {
+                host.variables.insert("ansible_port".to_owned(), (line, Some(port.to_owned())));
+            }
+            host.variables.extend(variables.clone());
+        }
+        Ok(())
+    }
+
+    /// The distance of each group from `all`. A deeper group's variables win.
+    fn depths(&self, builder: &mut Builder) -> Step<BTreeMap<&str, usize>> {
+        let mut depths: BTreeMap<&str, usize> =
+            self.groups.keys().map(|name| (name.as_str(), usize::from(name != "all"))).collect();
+        let mut has_changed = true;
+        while std::mem::take(&mut has_changed) {
+            for (name, group) in &self.groups {
+                let parents = group.parents.iter().filter_map(|name| depths.get(name.as_str()));
+                let depth = parents.max().map_or(0, |depth| depth + 1);
+                if depth > DEPTH_MAX {
+                    builder.line = group.line;
+                    return Err(builder.error(format!("the group `{name:.63}` contains itself")));
+                }
+                if depth > depths[name.as_str()] {
+                    depths.insert(name, depth);
+                    has_changed = true;
+                }
+            }
+        }
+        Ok(depths)
+    }
+
+    /// A host's own groups and all groups above them.
+    fn groups_of<'a>(&'a self, host: &'a Host) -> BTreeSet<&'a str> {
+        let mut found = BTreeSet::new();
+        let mut waiting: Vec<&str> =
+            host.groups.iter().map(String::as_str).chain(["all"]).collect();
+        while let Some(name) = waiting.pop() {
+            if let Some(group) = self.groups.get(name)
+                && found.insert(name)
+            {
+                waiting.extend(group.parents.iter().map(String::as_str));
+            }
+        }
+        found
+    }
+
+    fn build(&self, builder: &mut Builder) -> Step {
+        let depths = self.depths(builder)?;
+        for (name, host) in &self.hosts {
+            let mut groups = Vec::from_iter(self.groups_of(host));
+            groups.sort_by_key(|group| depths[group]);
+            let layers = groups.iter().map(|group| &self.groups[*group].variables);
+            let mut variables = BTreeMap::new();
+            for layer in layers.chain([&host.variables]) {
+                builder.count(1 + layer.len())?;
+                variables.extend(layer.iter().map(|(key, value)| (current_name(key), value)));
+            }
+            builder.line = host.line;
+            if name == "localhost" {
+                builder.warn(format!("{name} is left out: it is Ansible's own machine"));
+                continue;
+            }
+            builder.device(name)?;
+            for group in groups.into_iter().filter(|group| *group != "ungrouped") {
+                builder.group(name, group)?;
+            }
+            for (variable, (line, value)) in variables {
+                builder.line = *line;
+                set(name, variable, value.as_deref(), builder)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Ansible still reads the names that its connection variables had before version 2.
+fn current_name(variable: &str) -> &str {
+    match variable {
+        "ansible_ssh_host" => "ansible_host",
+        "ansible_ssh_port" => "ansible_port",
+        "ansible_ssh_user" => "ansible_user",
+        other => other,
+    }
+}
+
+fn set(device: &str, variable: &str, value: Option<&str>, builder: &mut Builder) -> Step {
+    let field = match variable {
+        "ansible_host" => Field::Text(&["address"]),
+        "ansible_port" => Field::SshPort,
+        "ansible_user" => Field::Text(&["ssh", "user"]),
+        other => Field::of_bmc(other).unwrap_or_else(|| Field::label(other)),
+    };
+    let why = match value {
+        _ if matches!(field, Field::Secret(_)) => return field.set(device, "", builder),
+        // Ansible's other settings say nothing about the machine.
+        _ if variable.starts_with("ansible_") && matches!(field, Field::Label(_)) => return Ok(()),
+        Some("") => return Ok(()),
+        None => "it is a list or a map",
+        Some(text) if text.contains("{{") || text.contains("{%") => "templates are not filled in",
+        Some(text) if text.starts_with("$ANSIBLE_VAULT") => "it is encrypted",
+        Some(text) => return field.set(device, text, builder),
+    };
+    builder.warn(format!("`{variable:.63}` is left out: {why}"));
+    Ok(())
+}

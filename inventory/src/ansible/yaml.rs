@@ -1,0 +1,100 @@
+//! Ansible's YAML syntax, and the JSON that `ansible-inventory --list` prints.
+
+use super::{Model, Variables};
+use crate::builder::{Builder, Step};
+use serde_json::Value;
+use tiebeam_proto::yaml::{self, Content, Name, Node};
+
+const GROUP_KEYS: [&str; 4] = ["hosts", "children", "vars", "hostvars"];
+
+type Members = [(Name, Node)];
+
+fn members(node: &Node) -> &Members {
+    if let Content::Map(members) = &node.content { members } else { &[] }
+}
+
+/// The top-level groups; `None` if the text is no YAML map. Ansible's own tags are passed over.
+pub(super) fn document(text: &str) -> Step<Option<Vec<(Name, Node)>>> {
+    let text = text.replace("!vault ", "       ").replace("!unsafe ", "        ");
+    match yaml::read(&text).map_err(|error| error.to_string())? {
+        Some(Node { content: Content::Map(groups), .. }) => Ok(Some(groups)),
+        _ => Ok(None),
+    }
+}
+
+/// Whether a text that is no valid YAML was meant as YAML.
+pub(super) fn is_meant(text: &str) -> bool {
+    text.lines().any(|line| matches!(line.trim(), "hosts:" | "children:"))
+}
+
+/// Whether a text has Ansible's groups in YAML or JSON.
+pub fn has_groups(text: &str) -> bool {
+    if !GROUP_KEYS.iter().any(|key| text.contains(key)) {
+        return false;
+    }
+    let is_group = |(_, node): &(Name, Node)| {
+        members(node).iter().any(|(key, _)| GROUP_KEYS.contains(&key.text.as_str()))
+    };
+    document(text).map_or_else(|_| is_meant(text), |groups| groups.iter().flatten().any(is_group))
+}
+
+pub(super) fn read(groups: &Members, model: &mut Model, builder: &mut Builder) -> Step {
+    groups.iter().try_for_each(|(name, node)| read_group(name, node, model, builder))
+}
+
+fn read_group(group: &Name, node: &Node, model: &mut Model, builder: &mut Builder) -> Step {
+    // `_meta` holds the variables of hosts, and is no group.
+    let name = if group.text == "_meta" { "all" } else { &group.text };
+    model.group(name, group.place.line);
+    for (key, node) in members(node) {
+        builder.line = key.place.line;
+        match key.text.as_str() {
+            "vars" => model.group(name, 0).variables.extend(variables(node)),
+            "hosts" | "hostvars" => {
+                for (host, node) in entries(node) {
+                    builder.line = host.place.line;
+                    let variables = node.map(variables).unwrap_or_default();
+                    model.add_hosts(&host.text, name, &variables, builder)?;
+                }
+            }
+            "children" => {
+                for (child, node) in entries(node) {
+                    model.group(&child.text, child.place.line).parents.insert(name.to_owned());
+                    node.map_or(Ok(()), |node| read_group(&child, node, model, builder))?;
+                }
+            }
+            _ if group.text == "_meta" => {}
+            other => {
+                let why = format!("a group has `hosts`, `children` and `vars`, not `{other:.63}`");
+                return Err(builder.error(why));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The members of a map, the names in a list, or one name.
+fn entries(node: &Node) -> Vec<(Name, Option<&Node>)> {
+    match &node.content {
+        Content::Map(members) => {
+            members.iter().map(|(name, node)| (name.clone(), Some(node))).collect()
+        }
+        Content::List(items) => items.iter().flat_map(entries).collect(),
+        Content::Scalar { value: Ok(Value::Null), .. } => Vec::new(),
+        Content::Scalar { text, .. } => {
+            vec![(Name { place: node.place, text: text.clone() }, None)]
+        }
+    }
+}
+
+fn variables(node: &Node) -> Variables {
+    let value = |node: &Node| match &node.content {
+        Content::Scalar { value: Ok(Value::Null), .. } => Some(String::new()),
+        Content::Scalar { text, .. } => Some(text.clone()),
+        Content::List(_) | Content::Map(_) => None,
+    };
+    members(node)
+        .iter()
+        .map(|(name, node)| (name.text.clone(), (name.place.line, value(node))))
+        .collect()
+}

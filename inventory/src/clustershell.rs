@@ -1,0 +1,162 @@
+//! ClusterShell's groups: `compute: n[1-9]` in a flat file, or the same below the name of a source
+//! in YAML. A group may be made of others (`@compute`), with the operators `,`, `!`, `&` and `^`.
+
+use crate::builder::{Builder, Step};
+use crate::{fields, name};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use tiebeam_proto::yaml::{self, Content, Node};
+
+/// Groups that refer to each other more deeply than this are taken for a loop.
+const DEPTH_MAX: usize = 32;
+
+/// Source and name of a group. A flat file has the empty source.
+type Key = (String, String);
+type Members = Rc<BTreeSet<String>>;
+
+#[derive(Default)]
+struct Groups {
+    /// The line and the expression of each group.
+    defined: BTreeMap<Key, (usize, String)>,
+    resolved: BTreeMap<Key, Members>,
+}
+
+/// Name and expression of a line of a flat file.
+pub fn flat_line(line: &str) -> Option<(&str, &str)> {
+    let (group, expression) = line.split('#').next()?.split_once(':')?;
+    let expression = expression.trim();
+    let is_yaml =
+        ["", "~", "null"].contains(&expression) || expression.starts_with(['{', '&', '*']);
+    (name::is_word(group.trim_end(), 63) && !is_yaml).then_some((group.trim_end(), expression))
+}
+
+/// Whether a YAML document has groups by source, and not fields by device.
+pub fn is_yaml_of_groups(sources: &[(yaml::Name, Node)]) -> bool {
+    let mut has_range = false;
+    for (_, source) in sources {
+        let Content::Map(groups) = &source.content else { return false };
+        for (group, node) in groups {
+            let is_field = fields::NAMES.contains(&group.text.as_str());
+            let text = expression(node).unwrap_or_default();
+            has_range |= !is_field && text.contains(['[', '@']);
+        }
+    }
+    has_range
+}
+
+fn expression(node: &Node) -> Option<String> {
+    match &node.content {
+        Content::Scalar { value: Ok(serde_json::Value::Null), .. } => Some(String::new()),
+        Content::Scalar { text, .. } => Some(text.clone()),
+        Content::List(items) => {
+            Some(items.iter().map(expression).collect::<Option<Vec<_>>>()?.join(","))
+        }
+        Content::Map(_) => None,
+    }
+}
+
+pub fn read(text: &str, builder: &mut Builder) -> Step {
+    let mut groups = Groups::default();
+    let mut lines = text.lines().enumerate();
+    let is_empty = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
+    if lines.clone().any(|(_, line)| !is_empty(line) && line.starts_with([' ', '{'])) {
+        groups.read_yaml(text, builder)?;
+    } else {
+        while let Some((at, line)) = lines.find(|(_, line)| !is_empty(line)) {
+            builder.line = at + 1;
+            let form = || builder.error("write a group, a colon, then its nodes: compute: n[1-9]");
+            let (group, expression) = flat_line(line).ok_or_else(form)?;
+            let key = (String::new(), group.to_owned());
+            groups.defined.entry(key).or_insert((at + 1, expression.to_owned()));
+        }
+    }
+    for key in Vec::from_iter(groups.defined.keys().cloned()) {
+        let members = groups.resolve(&key, 0, builder)?;
+        builder.line = groups.defined[&key].0;
+        for device in members.iter() {
+            builder.device(device)?;
+            builder.group(device, &key.1)?;
+        }
+    }
+    Ok(())
+}
+
+impl Groups {
+    fn read_yaml(&mut self, text: &str, builder: &mut Builder) -> Step {
+        let form = "write a source, and below it each group with its nodes: compute: n[1-9]";
+        let document = yaml::read(text).map_err(|error| error.to_string())?;
+        let Some(Node { content: Content::Map(sources), .. }) = document else {
+            return Err(builder.error(form));
+        };
+        for (source, node) in sources {
+            builder.line = source.place.line;
+            let Content::Map(groups) = node.content else { return Err(builder.error(form)) };
+            for (group, node) in groups {
+                builder.line = group.place.line;
+                let expression = expression(&node).ok_or_else(|| builder.error(form))?;
+                self.defined.insert((source.text.clone(), group.text), (builder.line, expression));
+            }
+        }
+        Ok(())
+    }
+
+    /// The members of a group. Operators apply from left to right, as in ClusterShell.
+    fn resolve(&mut self, key: &Key, depth: usize, builder: &mut Builder) -> Step<Members> {
+        if let Some(members) = self.resolved.get(key) {
+            return Ok(members.clone());
+        }
+        let unknown = || builder.error(format!("there is no group `{:.63}` in this file", key.1));
+        let (line, expression) = self.defined.get(key).cloned().ok_or_else(unknown)?;
+        if depth > DEPTH_MAX {
+            return Err(builder.error(format!("the group `{:.63}` contains itself", key.1)));
+        }
+        let mut members = BTreeSet::new();
+        for (operator, term) in terms(&expression) {
+            builder.line = line;
+            let other = match term.strip_prefix('@') {
+                Some(group) => {
+                    let (source, group) = group.split_once(':').unwrap_or((&key.0, group));
+                    self.resolve(&(source.to_owned(), group.to_owned()), depth + 1, builder)?
+                }
+                None => Rc::new(builder.expand(term)?.into_iter().collect()),
+            };
+            builder.count(other.len())?;
+            match operator {
+                '&' => members.retain(|member| other.contains(member)),
+                '!' => members.retain(|member| !other.contains(member)),
+                '^' => other.iter().for_each(|name| toggle(&mut members, name)),
+                _ => members.extend(other.iter().cloned()),
+            }
+        }
+        Ok(self.resolved.entry(key.clone()).or_insert(Rc::new(members)).clone())
+    }
+}
+
+fn toggle(members: &mut BTreeSet<String>, name: &str) {
+    if !members.remove(name) {
+        members.insert(name.to_owned());
+    }
+}
+
+/// The terms of an expression, each with the operator before it. A blank is a union.
+fn terms(expression: &str) -> Vec<(char, &str)> {
+    let mut terms = Vec::new();
+    let mut operator = ',';
+    let mut start = 0;
+    let mut is_in_range = false;
+    for (at, c) in expression.char_indices().chain([(expression.len(), ',')]) {
+        is_in_range = (is_in_range || c == '[') && c != ']' && at < expression.len();
+        if is_in_range || !",!&^ \t\n".contains(c) {
+            continue;
+        }
+        if start < at {
+            terms.push((operator, &expression[start..at]));
+            operator = ',';
+        }
+        if !c.is_whitespace() {
+            operator = c;
+        }
+        start = at + 1;
+    }
+    terms
+}

@@ -1,0 +1,157 @@
+//! Recognises a file's format. A wrong guess would register nonsense, so a file without clear signs
+//! stays unknown, and only a certain finding overrules the format that the caller named.
+
+use crate::table::Header;
+use crate::{Format, ansible, clustershell, lists, slurm};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use tiebeam_proto::yaml::{self, Content, Node};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// No other format could make sense of the file.
+    Certain(Format),
+    Likely(Format),
+    Unknown,
+}
+
+impl Found {
+    pub fn format(self) -> Option<Format> {
+        match self {
+            Found::Certain(format) | Found::Likely(format) => Some(format),
+            Found::Unknown => None,
+        }
+    }
+}
+
+fn is_ip(word: &str) -> bool {
+    word.trim().parse::<IpAddr>().is_ok()
+}
+
+pub fn detect(text: &str) -> Found {
+    let is_content = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
+    let lines: Vec<&str> = text.lines().filter(is_content).collect();
+    if lines.iter().any(|line| slurm::is_typical(line)) {
+        return Found::Certain(Format::Slurm);
+    }
+    let is_ini = |line: &&str| !line.starts_with(' ') && ansible::is_section(line);
+    if lines.iter().any(is_ini) || ansible::has_groups(text) {
+        return Found::Certain(Format::Ansible);
+    }
+    if let Some(found) = of_maps(text, &lines) {
+        return found;
+    }
+    if lines.iter().any(|line| line.contains(" ansible_")) {
+        return Found::Likely(Format::Ansible);
+    }
+    let header = Header::find(text);
+    if header.as_ref().is_some_and(Header::is_evidence) {
+        return Found::Certain(Format::Csv);
+    }
+    let words: Vec<Vec<&str>> = lines.iter().map(|line| lists::words(line)).collect();
+    if let Some(found) = of_hosts(&words) {
+        return found;
+    }
+    match columns(&lines) {
+        Some(rows) if header.is_some() || has_address_column(&rows) => Found::Likely(Format::Csv),
+        Some(_) if words.iter().all(|line| line.len() == 1) => Found::Unknown,
+        _ => of_lists(&words),
+    }
+}
+
+/// The formats whose lines are `name: value`.
+fn of_maps(text: &str, lines: &[&str]) -> Option<Found> {
+    let flat: Option<Vec<_>> = lines.iter().map(|line| clustershell::flat_line(line)).collect();
+    let has_addresses = lines.iter().any(|line| is_address_line(line));
+    if let Some(flat) = flat.filter(|flat| !flat.is_empty() && !has_addresses) {
+        if flat.iter().any(|(_, nodes)| nodes.contains(['[', '@'])) {
+            return Some(Found::Certain(Format::ClusterShell));
+        }
+        // `n1: 10.0.0.1` is a device with its address rather than a group.
+        if flat.iter().all(|(_, nodes)| is_ip(nodes)) {
+            return Some(Found::Unknown);
+        }
+        return Some(Found::Likely(Format::ClusterShell));
+    }
+    let first = lines.iter().find(|line| line.trim_end() != "---")?.trim();
+    let is_key = first.split_once(':').is_some_and(|(key, rest)| {
+        !key.contains([' ', ',', ';']) && (rest.is_empty() || rest.starts_with(' '))
+    });
+    if !is_key && !first.starts_with('{') {
+        return None;
+    }
+    match yaml::read(text) {
+        Ok(Some(Node { content: Content::Map(all), .. }))
+            if clustershell::is_yaml_of_groups(&all) =>
+        {
+            Some(Found::Likely(Format::ClusterShell))
+        }
+        Ok(Some(Node { content: Content::Map(_), .. })) => Some(Found::Likely(Format::Yaml)),
+        // A table's title may have a colon, too.
+        _ => Header::find(text).is_none().then_some(Found::Likely(Format::Yaml)),
+    }
+}
+
+fn is_address_line(line: &str) -> bool {
+    // A link-local address has its zone behind a `%`.
+    line.split([' ', '\t', '%']).find(|word| !word.is_empty()).is_some_and(is_ip)
+}
+
+/// Genders and pdsh may have IP addresses as hosts, so one address and one word are no proof.
+fn of_hosts(lines: &[Vec<&str>]) -> Option<Found> {
+    let is_host_line = |words: &Vec<&str>| match &words[..] {
+        [address, names @ ..] if !names.is_empty() => {
+            is_address_line(address) && names.iter().all(|n| !is_ip(n) && !n.contains(['=', ',']))
+        }
+        _ => false,
+    };
+    if lines.is_empty() || !lines.iter().all(is_host_line) {
+        return None;
+    }
+    if lines.iter().any(|words| words.len() > 2 || lists::is_stock_name(words[1])) {
+        return Some(Found::Certain(Format::Hosts));
+    }
+    let names: BTreeSet<&str> = lines.iter().map(|words| words[1]).collect();
+    Some(if 2 * names.len() > lines.len() { Found::Likely(Format::Hosts) } else { Found::Unknown })
+}
+
+/// The cells of several lines that all have the same number of columns.
+fn columns<'a>(lines: &[&'a str]) -> Option<Vec<Vec<&'a str>>> {
+    if lines.len() < 2 || lines.iter().any(|line| line.contains('[')) {
+        return None;
+    }
+    [',', ';', '\t'].into_iter().find_map(|separator| {
+        let rows: Vec<Vec<&str>> =
+            lines.iter().map(|line| line.split(separator).collect()).collect();
+        let width = rows[0].len();
+        (width > 1 && rows.iter().all(|row| row.len() == width)).then_some(rows)
+    })
+}
+
+/// Whether the rows below the first have a column of addresses, and a column of something else.
+fn has_address_column(rows: &[Vec<&str>]) -> bool {
+    let is_of_addresses = |at: usize| rows[1..].iter().all(|row| is_ip(row[at]));
+    (0..rows[0].len()).any(is_of_addresses) && !(0..rows[0].len()).all(is_of_addresses)
+}
+
+fn of_lists(lines: &[Vec<&str>]) -> Found {
+    // `n1 n2` is two hosts rather than a host and its attribute.
+    let has_attributes = |words: &Vec<&str>| match words[..] {
+        [hosts, attributes] => !hosts.ends_with(',') && stem(hosts) != stem(attributes),
+        _ => false,
+    };
+    let has_labels = |words: &Vec<&str>| words.get(1).is_some_and(|word| word.contains('='));
+    let widest = lines.iter().map(Vec::len).max().unwrap_or(0);
+    if widest <= 1 {
+        Found::Likely(Format::Pdsh)
+    } else if lines.iter().any(has_labels) || widest == 2 && lines.iter().any(has_attributes) {
+        Found::Likely(Format::Genders)
+    } else {
+        Found::Unknown
+    }
+}
+
+/// The part of a name before its number or range.
+fn stem(name: &str) -> &str {
+    name.split(|c: char| c.is_ascii_digit() || c == '[').next().unwrap_or(name)
+}

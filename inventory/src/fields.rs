@@ -1,0 +1,100 @@
+//! A device's own fields: which of them are strings, how two sets are merged, and the format `yaml`,
+//! which spells them out.
+
+use crate::builder::{Builder, Step};
+use serde_json::{Value, json};
+use tiebeam_proto::yaml::{self, Content};
+
+/// All fields of a device.
+pub const NAMES: [&str; 24] = [
+    "address",
+    "also",
+    "bmc",
+    "checks",
+    "down_s",
+    "groups",
+    "held",
+    "host",
+    "is",
+    "labels",
+    "ladder",
+    "look_s",
+    "node",
+    "outlets",
+    "pdu",
+    "per_day",
+    "pins",
+    "profile",
+    "repin",
+    "scheduler",
+    "ssh",
+    "up_s",
+    "via",
+    "want",
+];
+
+/// JSON pointers to the strings in a device, profile, program or rule of advice.
+pub const STRING_FIELDS: [&str; 20] = [
+    "/address",
+    "/also",
+    "/argv",
+    "/bmc/address",
+    "/bmc/credential",
+    "/bmc/system",
+    "/checks",
+    "/credential",
+    "/groups",
+    "/is",
+    "/labels",
+    "/pdu/credential",
+    "/profile",
+    "/say",
+    "/ssh/boot_id",
+    "/ssh/credential",
+    "/ssh/reboot",
+    "/ssh/user",
+    "/with/program",
+    "/with/to",
+];
+
+pub(crate) fn read(text: &str, builder: &mut Builder) -> Step {
+    let Some(document) = yaml::read(text).map_err(|error| error.to_string())? else {
+        return Ok(());
+    };
+    let Content::Map(devices) = document.content else {
+        return Err(builder.error("write a map of devices, such as `n1: {address: 10.0.0.1}`"));
+    };
+    for (name, mut node) in devices {
+        builder.line = name.place.line;
+        node.keep_strings(&STRING_FIELDS);
+        let fields = node.to_value().map_err(|error| error.to_string())?;
+        if !fields.is_object() && !fields.is_null() {
+            return Err(builder.error(format!("{:.63} must have a map of fields", name.text)));
+        }
+        builder.set(&name.text, &fields)?;
+    }
+    Ok(())
+}
+
+/// Adds to `stored` what only `new` has. Returns the fields in which the two differ; those stay.
+pub fn fill_in(stored: &mut Value, new: &Value) -> Vec<String> {
+    if stored.is_null() {
+        *stored = json!({});
+    }
+    let mut differing = Vec::new();
+    for (field, new) in new.as_object().into_iter().flatten().filter(|(_, new)| !new.is_null()) {
+        match (&mut stored[field], new) {
+            (stored @ (Value::Null | Value::Object(_)), Value::Object(_)) => {
+                differing.extend(fill_in(stored, new).iter().map(|key| format!("{field}.{key}")));
+            }
+            (stored @ Value::Null, _) => *stored = new.clone(),
+            (Value::Array(stored), Value::Array(new)) => {
+                let more: Vec<_> =
+                    new.iter().filter(|item| !stored.contains(item)).cloned().collect();
+                stored.extend(more);
+            }
+            (stored, _) => differing.extend((stored != new).then(|| field.clone())),
+        }
+    }
+    differing
+}

@@ -1,0 +1,178 @@
+//! Reads the files in which sites list their machines, and gives each machine's fields.
+//!
+//! This is a crate of its own because two programs need it: the daemon reads the text of a
+//! `device_import`, and the command line reads a file that is too large for one request. It does no
+//! I/O and never panics on input.
+
+mod ansible;
+mod builder;
+mod clustershell;
+mod columns;
+mod detect;
+pub mod fields;
+pub mod hostlist;
+mod lists;
+pub mod name;
+mod slurm;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use columns::may_hold_secret;
+
+use builder::Builder;
+use detect::Found;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fmt;
+use tiebeam_proto::RpcError;
+
+/// A kind of inventory file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Ansible's inventory, as INI, YAML or JSON.
+    Ansible,
+    /// ClusterShell's groups, flat or as YAML.
+    ClusterShell,
+    /// A table with a header row.
+    Csv,
+    /// `/etc/genders`.
+    Genders,
+    /// `/etc/hosts`.
+    Hosts,
+    /// Names and ranges.
+    Pdsh,
+    /// `slurm.conf`.
+    Slurm,
+    /// Tiebeam's own fields by device, as YAML or JSON.
+    Yaml,
+}
+
+const FORMATS: [(&str, Format); 8] = [
+    ("ansible", Format::Ansible),
+    ("clustershell", Format::ClusterShell),
+    ("csv", Format::Csv),
+    ("genders", Format::Genders),
+    ("hosts", Format::Hosts),
+    ("pdsh", Format::Pdsh),
+    ("slurm", Format::Slurm),
+    ("yaml", Format::Yaml),
+];
+const CHOICES: &str = "ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml";
+
+impl Format {
+    fn named(name: &str) -> Result<Format, RpcError> {
+        let found = FORMATS.iter().find(|(known, _)| *known == name);
+        let unknown = || RpcError::invalid("format", format!("give {CHOICES}, or leave it out"));
+        found.map(|(_, format)| *format).ok_or_else(unknown)
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let found = FORMATS.iter().find(|(_, format)| format == self);
+        out.write_str(found.map_or("", |(name, _)| name))
+    }
+}
+
+/// The content of an inventory file.
+#[derive(Clone, Debug)]
+pub struct Inventory {
+    /// The format as which the file was read.
+    pub format: Format,
+    /// The fields of each device.
+    pub devices: BTreeMap<String, Value>,
+    /// The line that first names each device.
+    pub lines: Lines,
+    /// One sentence for each thing that was left out.
+    pub warnings: Vec<String>,
+}
+
+/// Line numbers by device.
+#[derive(Clone, Debug, Default)]
+pub struct Lines(BTreeMap<String, usize>);
+
+impl Lines {
+    /// Puts the line before a message that begins with a device's name, in place of another line.
+    pub fn locate(&self, message: &str) -> String {
+        let numbered = message.strip_prefix("line ").and_then(|rest| rest.split_once(": "));
+        let bare = numbered.map_or(message, |(_, rest)| rest);
+        // The name may follow that of a field, which stands in backticks.
+        let mut words = bare.split([':', ' ']).filter(|w| !w.is_empty() && !w.starts_with('`'));
+        match words.next().and_then(|name| self.0.get(name)) {
+            Some(line) => format!("line {line}: {bare}"),
+            None => message.to_owned(),
+        }
+    }
+}
+
+/// The characters of a file: UTF-8, UTF-16 with its mark, or else Windows-1252, as Excel saves CSV.
+///
+/// # Errors
+/// The file is no text.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
+        return Err("it is a workbook or an archive; save the sheet as CSV".to_owned());
+    }
+    let guess = match bytes {
+        [_, 0, _, 0, ..] => encoding_rs::UTF_16LE,
+        [0, _, 0, _, ..] => encoding_rs::UTF_16BE,
+        _ if std::str::from_utf8(bytes).is_ok() => encoding_rs::UTF_8,
+        _ => encoding_rs::WINDOWS_1252,
+    };
+    // A byte order mark wins over the guess.
+    let (text, _, _) = guess.decode(bytes);
+    // Programs of DOS end a file with Ctrl-Z.
+    let text = text.trim_end_matches('\u{1a}');
+    if text.contains(|c: char| c.is_control() && !"\t\r\n".contains(c)) {
+        return Err("it is no text; unpack it, or save it as UTF-8".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+/// Reads a file. Without `format`, the format is recognised.
+///
+/// # Errors
+/// Names the line that cannot be read, or the format that the file really has.
+pub fn read(format: Option<&str>, text: &str) -> Result<Inventory, RpcError> {
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    let found = detect::detect(&text);
+    let Some(named) = format.map(Format::named).transpose()? else {
+        let unknown = format!("the file's format is not clear; name it: {CHOICES}");
+        let format = found.format().ok_or_else(|| RpcError::invalid("format", unknown))?;
+        return read_as(format, &text);
+    };
+    let Some(other) = found.format().filter(|found| *found != named) else {
+        return read_as(named, &text);
+    };
+    let advice = format!("give `format: {other}`, or leave `format` out");
+    if found == Found::Certain(other) {
+        let why = format!("the file is {other}, not {named}; {advice}");
+        return Err(RpcError::invalid("format", why));
+    }
+    let mut inventory = read_as(named, &text).map_err(|error| match read_as(other, &text) {
+        Ok(_) if other != Format::Pdsh => {
+            error.hint(format!("the file looks like {other}; {advice}"))
+        }
+        _ => error,
+    })?;
+    if matches!(other, Format::Hosts | Format::Csv) {
+        inventory.warnings.push(format!("the file is read as {named}, and looks like {other}"));
+    }
+    Ok(inventory)
+}
+
+fn read_as(format: Format, text: &str) -> Result<Inventory, RpcError> {
+    let mut builder = Builder::new(format);
+    let read = match format {
+        Format::Ansible => ansible::read(text, &mut builder),
+        Format::ClusterShell => clustershell::read(text, &mut builder),
+        Format::Csv => table::read(text, &mut builder),
+        Format::Genders => lists::read(text, &mut builder, lists::genders),
+        Format::Hosts => lists::read_hosts(text, &mut builder),
+        Format::Pdsh => lists::read(text, &mut builder, lists::pdsh),
+        Format::Slurm => slurm::read(text, &mut builder),
+        Format::Yaml => fields::read(text, &mut builder),
+    };
+    read.and_then(|()| builder.finish()).map_err(|why| RpcError::invalid("text", why))
+}
