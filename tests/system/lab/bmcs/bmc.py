@@ -5,6 +5,7 @@ import base64
 import datetime
 import functools
 import itertools
+import time
 import uuid
 from collections import Counter
 
@@ -24,6 +25,8 @@ BUSY = "Another update is in progress."
 
 
 class Bmc:
+    update_kind = Update
+
     def __init__(self, farm, name, tree):
         self.farm, self.loop, self.name, self.tree = farm, farm.loop, name, tree
         self.port = next(farm.ports)
@@ -42,24 +45,36 @@ class Bmc:
         self.clock_off_s = 0
         # Statuses for the next update requests; None drops the request with its connection.
         self.refusals = []
-        # Statuses for all requests of a kind: inventory, reset, bmc_reset, delete.
+        # Statuses for all requests of a kind: inventory, expand, reset, bmc_reset, delete.
         self.refuses = {}
+        # Statuses for all reads of single paths.
+        self.unreadable = {}
+        # The header Retry-After of each entry of `refusals`.
+        self.retry_after_s = None
+        # Statuses for the first requests after each restart of the BMC.
+        self.waking = []
+        self.ignores_expand = False
 
         # What a test may read. A write is (target, version), and counts when it begins.
         self.writes = []
         self.posts = []
         self.fetches = []
+        # The paths of all reads, each with its query.
+        self.reads = []
         self.updates = []
         self.deleted = []
         self.sessions = set()
         self.most_at_once = 0
-        # Of requests, looks, passwords, denied, sessions, bmc_resets, and torn writes.
+        # Of requests, looks, passwords, denied, sessions, bmc_resets, torn writes, answers
+        # while `waking`, and update requests that were `early` for a Retry-After.
         self.count = Counter()
 
         self._key, self._tls = farm.key, farm.tls
         self._server = None
         self._lines = set()
         self._gates = {}
+        self._still_waking = []
+        self._busy_until = 0
         self._task_ids = itertools.count(1000)
         self._actions = self._find_actions()
 
@@ -75,6 +90,9 @@ class Bmc:
     def versions(self):
         return {name: item.get("Version") for name, item in self.items.items()}
 
+    def set_version(self, target, version):
+        self.items[target]["Version"] = version
+
     def gate(self, point):
         """Makes the BMC wait at a point until the gate is opened.
 
@@ -83,6 +101,7 @@ class Bmc:
         fetch, transfer: before it asks for the image, and before it reads the body
         write, "write BIOS": while it writes any target, or that one
         restart, boot: before a machine obeys, and while it starts
+        post: in the machine's self-test, when the new version shows already
         bmc_boot: while the BMC starts
         """
         self._gates[point] = Gate(self.loop, f"{point} of {self.name}")
@@ -155,6 +174,7 @@ class Bmc:
         for path in members(self.tree, TASKS):
             self.forget_task(path)
         self.count["starts"] += 1
+        self._still_waking = list(self.waking)
         for update in self.updates:
             self.count["torn"] += update.stage == "writing"
             if update.stage in ("fetching", "writing"):
@@ -195,13 +215,18 @@ class Bmc:
 
     async def _answer(self, request):
         self.count["requests"] += 1
+        if self._still_waking and request.path != ROOT:
+            self.count["waking"] += 1
+            offer = {"WWW-Authenticate": 'Basic realm="bmc"'}
+            return refusal(self._still_waking.pop(0), "The BMC is starting.", **offer)
         if (request.method, request.path) == ("POST", SESSIONS):
             return self._open_session(request.body)
         if not self._admits(request.headers) and request.path != ROOT:
             offer = {} if self.sessions_only else {"WWW-Authenticate": 'Basic realm="bmc"'}
             return refusal(401, "No valid login.", **offer)
         if request.method == "GET":
-            return await self._get(request.path)
+            self.reads.append((request.path, request.query))
+            return self._expanded(await self._get(request.path), request.query)
         if request.method == "DELETE":
             return self._delete(request.path)
         ways = (self.tree.get(UPDATES, {}).get(key) for key in PUSH_KEYS)
@@ -243,12 +268,28 @@ class Bmc:
                 await self.passes("version")
             if refused := self._refused("inventory"):
                 return refused
+        if path in self.unreadable:
+            return refusal(self.unreadable[path], "The resource is not available now.")
         if (body := self.tree.get(path)) is None:
             return refusal(404, "There is no such resource.")
         if "ManagerType" in body:
             now = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=self.clock_off_s)
             body["DateTime"] = now.isoformat(timespec="seconds")
         return Answer(200, body)
+
+    def _expanded(self, answer, query):
+        if answer.status != 200 or not query.startswith("$expand=") or self.ignores_expand:
+            return answer
+        flags = self.tree[ROOT].get("ProtocolFeaturesSupported", {}).get("ExpandQuery", {})
+        flag = {".": "NoLinks", "*": "ExpandAll", "~": "Links"}[query.removeprefix("$expand=")[0]]
+        if not flags.get(flag):
+            return refusal(400, "The query is not supported.")
+        if refused := self._refused("expand"):
+            return refused
+        if "Members" not in answer.body:
+            return answer
+        resources = [self.tree.get(each["@odata.id"], each) for each in answer.body["Members"]]
+        return Answer(200, answer.body | {"Members": resources})
 
     def _delete(self, path):
         if path.startswith(SESSIONS):
@@ -313,16 +354,35 @@ class Bmc:
         await self.passes("send")
         if self.count["starts"] != starts:
             return None
+        self.count["early"] += time.monotonic() < self._busy_until
         if self.refusals:
             status = self.refusals.pop(0)
-            return status and refusal(status, BUSY if status in (409, 503) else "No licence.")
-        update = Update(self, body)
+            return status and self._refuse_update(status)
+        if words := self._wrong_update(body):
+            return refusal(400, words)
+        update = self.update_kind(self, body)
         self.updates.append(update)
         self.most_at_once = max(self.most_at_once, sum(each.under_way for each in self.updates))
         await self.passes("answer")
         if update.script.rejects:
             await asyncio.wait([update.work])
             return refusal(400, update.script.rejects)
+        return self._accepted(update)
+
+    def _refuse_update(self, status):
+        answer = refusal(status, BUSY if status in (409, 503) else "No licence.")
+        if self.retry_after_s:
+            answer.headers["Retry-After"] = self.retry_after_s
+            self._busy_until = time.monotonic() + self.retry_after_s
+        return answer
+
+    def _wrong_update(self, body):
+        """The reason for which a maker's BMC refuses this request, if there is one."""
+        return
+
+    def _accepted(self, update):
+        if not update.task:
+            return Answer(204)
         if update.script.task == "location":
             return Answer(202, None, {"Location": update.task["@odata.id"]})
         return Answer(202, update.task) if update.script.task == "body" else Answer(204)

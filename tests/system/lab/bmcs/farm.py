@@ -51,10 +51,17 @@ class Farm:
         if self._errors:
             raise ExceptionGroup("the simulated BMCs have failed", self._errors)
 
-    def add(self, name, script=None, ssh=False, recorded=None, **shape):
-        """A BMC with a recorded tree, or else with the `shape` that `tree.made_up` takes."""
-        resources = tree.recorded(recorded) if recorded else tree.made_up(f"SN-{name}", **shape)
-        bmc = Bmc(self, name, resources)
+    def add(self, name, script=None, ssh=False, recorded=None, kind=None, **shape):
+        """A BMC with a recorded tree, or else with the `shape` that `tree.made_up` takes.
+
+        `kind` is the class of a maker's BMC, which takes the `shape` instead.
+        """
+        if kind:
+            bmc = kind(self, name, **shape)
+        elif recorded:
+            bmc = Bmc(self, name, tree.recorded(recorded))
+        else:
+            bmc = Bmc(self, name, tree.made_up(f"SN-{name}", **shape))
         bmc.script = script or Script()
         self._start(bmc, ssh and self._sshd)
         self.bmcs.append(bmc)

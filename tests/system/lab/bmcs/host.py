@@ -22,6 +22,8 @@ class Host:
         self.resets = []
         # The kinds of reset that are accepted and have no effect.
         self.ignores = set()
+        # The next resets that are accepted and have no effect, each once.
+        self.loses = []
         # The device's field `ssh`, if the machine has a login.
         self.ssh = None
         self.boot_file = bmc.farm.folder / f"{bmc.name}-{self.id}.boot"
@@ -43,6 +45,9 @@ class Host:
     async def reset(self, kind):
         self.resets.append(kind)
         await self.bmc.passes("restart")
+        if kind in self.loses:
+            self.loses.remove(kind)
+            return
         if kind in self.ignores or (kind in ("On", "ForceOn") and self.power == "On"):
             return
         if kind in ("ForceOff", "Off", "GracefulShutdown"):
@@ -72,6 +77,7 @@ class Host:
         for update in self.bmc.updates:
             if update.concerns(self):
                 update.restarted(("host", "cold") if was_off else ("host",))
+        await self.bmc.passes("post")
         if self.ssh:
             self.boot_file.write_text(str(uuid.uuid4()))
         self.boots += 1

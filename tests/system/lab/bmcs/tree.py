@@ -41,6 +41,33 @@ def members(tree, path):
     return [each["@odata.id"].rstrip("/") for each in tree.get(path, {}).get("Members", [])]
 
 
+def moved(tree, old, new):
+    """A copy in which the resource at `old`, and all below it, is at `new`."""
+    tree = json.loads(json.dumps(tree).replace(old, new))
+    tree[new]["Id"] = new.rpartition("/")[2]
+    return tree
+
+
+def offer_expansion(tree, everything=True):
+    flags = {"ExpandAll": everything, "Links": everything, "NoLinks": True, "Levels": True}
+    tree[ROOT]["ProtocolFeaturesSupported"] = {"ExpandQuery": flags | {"MaxLevels": 1}}
+
+
+def simple_update(tree):
+    return tree[UPDATES]["Actions"]["#UpdateService.SimpleUpdate"]
+
+
+def declare_update(tree, required=(), **allowed):
+    """Lists SimpleUpdate's parameters in an ActionInfo, and no longer in the action."""
+    path, action = f"{UPDATES}/SimpleUpdateActionInfo", simple_update(tree)
+    del action["TransferProtocol@Redfish.AllowableValues"]
+    action["@Redfish.ActionInfo"] = path
+    parameters = [{"Name": "ImageURI", "Required": True}]
+    for name, values in allowed.items():
+        parameters.append({"Name": name, "Required": name in required, "AllowableValues": values})
+    tree[path] = {**link(path), "Parameters": parameters}
+
+
 def _well():
     return {"Status": {"State": "Enabled", "Health": "OK"}}
 

@@ -43,14 +43,16 @@ class Script:
     new_password: str | None = None
 
 
-def image_bytes(target, version, restart="none", size=2000):
+def image_bytes(target, version, restart="none", size=2000, **more):
     """A file for the item with this id. No two are equal, and a BMC notices any damage."""
     head = {"target": target, "version": version, "restart": restart, "salt": uuid.uuid4().hex}
-    body = (json.dumps(head) + "\n").encode().ljust(size - 32, b"\xff")
+    body = (json.dumps(head | more) + "\n").encode().ljust(size - 32, b"\xff")
     return body + hashlib.sha256(body).digest()
 
 
 class Update:
+    """A maker's subclass replaces the steps in which that BMC differs."""
+
     def __init__(self, bmc, request):
         self.bmc = bmc
         self.request = request
@@ -58,8 +60,12 @@ class Update:
         # One of fetching, writing, staged, done and failed.
         self.stage = "fetching"
         self.target = self.version = self.restart = None
-        self.task = {} if self.script.task == "none" else bmc.add_task(self.script.state)
+        self.file = None
+        self.task = self._new_task()
         self.work = bmc.farm.spawn(self._run())
+
+    def _new_task(self):
+        return {} if self.script.task == "none" else self.bmc.add_task(self.script.state)
 
     @property
     def under_way(self):
@@ -89,18 +95,26 @@ class Update:
             except wire.BROKEN:
                 status, body = "broken", b""
             self.bmc.fetches.append(status)
+        self.file = body
+        body = self._unpack(body)
         is_whole = status == 200 and hashlib.sha256(body[:-32]).digest() == body[-32:]
         if not (status == 206 if only_first else is_whole):
             return None
         return json.loads(body.partition(b"\n")[0])
 
+    def _unpack(self, file):
+        return file
+
+    def _target_of(self, image):
+        items = (path for path in self.request.get("Targets", []) if "/Managers/" not in path)
+        named = [path.rpartition("/")[2] for path in items]
+        return named[0] if named else image["target"]
+
     async def _run(self):
         if not (image := await self._fetch()):
             self.fail("Unable to transfer the image.")
             return
-        items = (path for path in self.request.get("Targets", []) if "/Managers/" not in path)
-        named = [path.rpartition("/")[2] for path in items]
-        target = named[0] if named else image["target"]
+        target = self._target_of(image)
         self.script = script = self.bmc.scripts.get(target, self.script)
         self.target = script.target or target
         self.version = script.version or image["version"]
@@ -148,7 +162,7 @@ class Update:
             self.bmc.writes.append((self.target, self.version))
             self._complete()
         self.stage = "done"
-        self.bmc.items[self.target]["Version"] = self.version
+        self.bmc.set_version(self.target, self.version)
         self.bmc.password = self.script.new_password or self.bmc.password
         if self.script.new_key or self.script.new_certificate:
             self.bmc.renew(self.script.new_key)

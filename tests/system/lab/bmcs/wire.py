@@ -7,7 +7,7 @@ import socket
 import ssl
 from dataclasses import dataclass, field
 from email.parser import BytesParser
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -22,6 +22,7 @@ class Request:
     path: str
     headers: dict
     body: dict
+    query: str
 
 
 @dataclass
@@ -52,7 +53,8 @@ async def read_request(reader):
     (method, path, _), headers = await _head(reader)
     body = await reader.readexactly(int(headers.get("content-length", 0)))
     fields = _fields(headers.get("content-type", "application/json"), body)
-    return Request(method, urlsplit(path).path.rstrip("/"), headers, fields)
+    place = urlsplit(path)
+    return Request(method, place.path.rstrip("/"), headers, fields, unquote(place.query))
 
 
 def _fields(kind, body):

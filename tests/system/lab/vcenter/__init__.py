@@ -47,7 +47,10 @@ class Vcenter:
         cluster.output("vcenter_set", name=name, address=self.address, credential=name, **more)
 
     def host(self, name, **changes):
-        """Sets `vms`, `maintenance` or `fails`; for a new host also `uuid` and `serial`."""
+        """Sets `vms`, `maintenance`, `connected`, `progress` or `fails`.
+
+        A new host also takes `uuid` and `serial`.
+        """
         print(json.dumps({"name": name} | changes), file=self._process.stdin, flush=True)
         return json.loads(self._process.stdout.readline())
 

@@ -23,6 +23,9 @@ type order struct {
 	Name, UUID, Serial string
 	VMs                *int
 	Maintenance        *bool
+	Connected          *bool
+	// The percentage of vSAN's data that has moved. From 1 to 99 it keeps an empty host waiting.
+	Progress *int32
 	// The words with which the host's tasks fail from now on.
 	Fails *string
 }
@@ -30,6 +33,7 @@ type order struct {
 type host struct {
 	simulator.HostSystem
 	fails    string
+	progress int32
 	entering *task
 	calls    []string
 }
@@ -74,7 +78,11 @@ func (h *host) begin(verb string, allowed bool) (*task, bool) {
 }
 
 func (h *host) enterIfEmpty() {
-	if h.entering != nil && len(h.Vm) == 0 {
+	if h.entering == nil {
+		return
+	}
+	h.entering.Info.Progress = h.progress
+	if len(h.Vm) == 0 && h.progress%100 == 0 {
 		h.Runtime.InMaintenanceMode = true
 		h.entering.end("")
 	}
@@ -125,6 +133,16 @@ func (h *host) obey(o order) map[string]any {
 		}
 		h.Vm = h.Vm[:*o.VMs]
 		h.enterIfEmpty()
+	}
+	if o.Progress != nil {
+		h.progress = *o.Progress
+		h.enterIfEmpty()
+	}
+	if o.Connected != nil {
+		h.Runtime.ConnectionState = types.HostSystemConnectionStateNotResponding
+		if *o.Connected {
+			h.Runtime.ConnectionState = types.HostSystemConnectionStateConnected
+		}
 	}
 	if o.Maintenance != nil {
 		h.Runtime.InMaintenanceMode = *o.Maintenance

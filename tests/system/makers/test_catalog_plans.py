@@ -1,0 +1,144 @@
+"""Images from Dell's catalog: what they fit, and how they are planned and written."""
+
+import pytest
+
+from lab.bmcs import Idrac, Script, dell
+from lab.bmcs.dell import BIOS, CPLD, DISK, IDRAC, MELLANOX, PORTS, PSU, SLOT_PORTS
+from lab.catalogs import Package, export
+from lab.rack import column
+
+COMPONENTS = {
+    IDRAC: "bmc",
+    BIOS: "bios",
+    CPLD: "cpld",
+    dell.RAID: "raid",
+    PORTS[0]: "nic",
+    dell.BACKPLANE: "backplane",
+    PSU: "psu",
+    DISK: "other",
+}
+
+
+def load(rack, *packages, **params):
+    rack.put(export(packages))
+    loaded = rack.load(**params)
+    assert sorted(loaded["added"]) == sorted(package.image for package in packages), loaded
+
+
+def test_each_package_gets_its_component(rack):
+    packages = [Package(part, "99.0") for part in COMPONENTS]
+    load(rack, *packages, all=True)
+    images = rack.images()
+    found = {each.part: images[each.image].get("component", "other") for each in packages}
+    assert found == COMPONENTS
+
+
+def test_the_system_id_decides_where_the_idrac_has_one(rack):
+    relabelled, other = rack.machine(Idrac), rack.machine(Idrac, model="R650")
+    relabelled.host.resource["Model"], other.host.resource["Model"] = "VxRail", "PowerEdge R750"
+    load(rack, package := Package(BIOS, "1.15.2", ["R640", "R750"]))
+    status = rack.status()
+    assert column(status, relabelled, "image") == {BIOS: package.image}
+    assert column(status, other, "image") == {}
+
+
+def test_the_model_decides_where_the_idrac_has_no_system_id(rack):
+    r750, longer = (rack.machine(Idrac, early=True, model=model) for model in ("R750", "R750xa"))
+    r750.host.resource["Model"] = "OEMR R750"
+    load(rack, package := Package(BIOS, "1.15.2"))
+    status = rack.status()
+    assert [column(status, bmc, "image") for bmc in (r750, longer)] == [{"BIOS": package.image}, {}]
+
+
+@pytest.mark.parametrize(
+    ("pci", "model", "fits"),
+    [
+        (MELLANOX, "R750", True),
+        (("15b3", "a2d6", "", ""), "R750", True),
+        ((*MELLANOX[:3], "0129"), "R750", False),
+        (MELLANOX, "R640", False),
+    ],
+    ids=["all four", "empty ones", "another card", "another system"],
+)
+def test_pci_ids_fit_an_item_without_a_software_id(rack, pci, model, fits):
+    port = SLOT_PORTS[0]
+    bmc = rack.machine(Idrac, parts=[BIOS, DISK, port])
+    load(rack, package := Package(port, "24.42.10.00", [model], pci=pci), all=True)
+    assert column(rack.status(), bmc, "image") == ({port: package.image} if fits else {})
+
+
+@pytest.mark.parametrize("ports", [PORTS, SLOT_PORTS], ids=["by id", "by PCI ids"])
+def test_one_package_serves_all_ports(rack, ports):
+    bmc = rack.machine(Idrac, parts=ports)
+    load(rack, Package(ports[0], "99.0"))
+    results = column(rack.update().check(), bmc)
+    assert results[ports[0]] == "updated" and results[ports[1]] in ("updated", "already")
+    assert (len(bmc.posts), bmc.host.boots) == (1, 1)
+
+
+def test_a_package_that_failed_is_not_sent_for_the_next_port(rack):
+    bmc = rack.machine(Idrac, parts=[*PORTS, PSU])
+    bmc.scripts[PORTS[0]] = Script(fails=dell.WORDS["RED007"])
+    load(rack, Package(PORTS[0], "22.71.3"), Package(PSU, "00.3B.1C"))
+    assert column(rack.update(), bmc) == {PORTS[0]: "failed", PORTS[1]: "not_run", PSU: "updated"}
+    assert len(bmc.posts) == 2
+
+
+@pytest.mark.parametrize(
+    ("part", "old", "new"), [(DISK, "MZ99", "MB01"), (PSU, "00.9F.10", "00.2A.3C")]
+)
+def test_versions_without_an_order_go_by_date(rack, part, old, new):
+    bmc = rack.machine(Idrac, parts=[part])
+    # The later moment has the earlier text.
+    older = Package(part, old, date="2026-03-02T01:00:00+05:30")
+    newer = Package(part, new, date="2026-03-01T23:00:00-06:00")
+    load(rack, newer, older)
+    plan = rack.plan(no_way_back=True)
+    assert (column(plan, bmc), column(plan, bmc, "to")) == ({part: "ready"}, {part: new})
+    bmc.set_version(part, new)
+    assert column(rack.plan(), bmc) == {part: "already"}
+    assert column(rack.plan(to=older.image), bmc) != {part: "ready"}
+    assert column(rack.plan(to=older.image, older=True), bmc) == {part: "ready"}
+
+
+def test_a_lower_number_is_older_whatever_its_date(rack):
+    bmc = rack.machine(Idrac)
+    load(rack, Package(BIOS, "1.7.0"))
+    assert column(rack.plan(), bmc).get(BIOS) != "ready"
+
+
+def test_the_idrac_is_the_way_back_for_most_components(rack):
+    bmc = rack.machine(Idrac, parts=COMPONENTS)
+    load(rack, *(Package(part, "99.0") for part in COMPONENTS))
+    plan = rack.plan()
+    wanted = dict.fromkeys(COMPONENTS, "ready") | dict.fromkeys([CPLD, DISK], "declined")
+    assert column(plan, bmc) == wanted
+    notes = column(plan, bmc, "why")
+    assert set(notes) == set(COMPONENTS) and "no_way_back" in notes[CPLD]
+
+
+def test_a_described_image_is_planned_as_on_any_bmc(rack):
+    bmc = rack.machine(Idrac, parts=[BIOS, DISK])
+    rack.image(BIOS, "1.15.2", component="bios")
+    rack.image(DISK, "MB01")
+    assert column(rack.plan(), bmc)[BIOS] == "declined"
+    assert column(rack.plan(no_way_back=True), bmc).get(DISK) != "ready"
+
+
+@pytest.mark.parametrize(
+    ("reboot_required", "restart", "boots"),
+    [(False, "none", 0), (False, "host", 1), (True, "none", 1)],
+    ids=["applied at once", "scheduled", "required"],
+)
+def test_the_host_restarts_if_catalog_or_idrac_ask_for_it(rack, reboot_required, restart, boots):
+    bmc = rack.machine(Idrac, parts=[PSU])
+    load(rack, Package(PSU, "00.3B.1C", restart=restart, reboot_required=reboot_required))
+    assert column(rack.update(), bmc) == {PSU: "updated"}
+    assert bmc.host.boots == boots
+
+
+def test_the_idracs_own_package_never_restarts_the_host(rack):
+    bmc = rack.machine(Idrac)
+    load(rack, Package(IDRAC, "7.10.30.00", reboot_required=True))
+    assert column(rack.update(), bmc) == {IDRAC: "updated"}
+    assert not bmc.host.resets

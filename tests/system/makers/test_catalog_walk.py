@@ -1,0 +1,99 @@
+"""A catalog from end to end, and one of Dell's size. Both print with `-n 0 -s`."""
+
+import contextlib
+import re
+import time
+from pathlib import Path
+
+import pytest
+
+from lab.bmcs import Idrac
+from lab.bmcs.dell import BIOS, IDRAC, PORTS
+from lab.catalogs import Package, catalog, export
+from lab.rack import Rack
+from lab.shell import Shell
+from lab.site import open_site
+
+
+def test_three_models_get_their_own_packages_by_the_command_line(rack):
+    shell = Shell(rack.cluster.cli_environment(), terminal=True)
+
+    def run(line):
+        print(f"\n$ tiebeam {line}")
+        printed = shell(line)
+        print(printed.rstrip())
+        return printed
+
+    versions = {"R750": "1.15.2", "R650": "1.15.2", "R640": "2.22.2"}
+    bios = {model: Package(BIOS, version, [model]) for model, version in versions.items()}
+    idrac = {model: Package(IDRAC, "7.10.30.00", [model]) for model in versions}
+    nic, unused = Package(PORTS[0], "22.71.3", list(versions)), Package(BIOS, "2.19.0", ["R630"])
+    rack.put(export([*bios.values(), *idrac.values(), nic, unused], "site_1.00_Catalog.xml"))
+    for model in versions:
+        rack.machine(Idrac, model.lower(), model=model, parts=[IDRAC, BIOS, PORTS[0]])
+
+    run(f"exec firmware_image_load from: {rack.name}/")
+    run("exec firmware_status devices: r750,r650,r640")
+    [plan] = set(
+        re.findall(r"plan: (\d+\.\d+)", run("exec firmware_update devices: r750,r650,r640"))
+    )
+    run(f"exec firmware_update plan: {plan} batch: 3 --reason 'CHG 812'")
+    run("exec firmware_status devices: r750,r650,r640")
+
+    for bmc in rack.bmcs:
+        own = [idrac[bmc.model], bios[bmc.model], nic]
+        assert [update.file for update in bmc.updates] == [package.content for package in own]
+        assert bmc.versions == {package.part: package.version for package in own}
+        print(f"{bmc.name} fetched {', '.join(package.file for package in own)}")
+
+
+def peak_kib(pid):
+    with contextlib.suppress(OSError):
+        if found := re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text()):
+            return int(found[1])
+    return 0
+
+
+def children(pid):
+    found = []
+    with contextlib.suppress(OSError):
+        for listing in Path(f"/proc/{pid}/task").glob("*/children"):
+            found += listing.read_text().split()
+    # Until its exec, a child has the daemon's memory and command line.
+    return [child for child in found if command_line(child) != command_line(pid)]
+
+
+def command_line(pid):
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/cmdline").read_bytes()
+    return b""
+
+
+@pytest.mark.long
+def test_a_catalog_of_50_mb_gives_the_20_packages_that_fit(tmp_path):
+    notes = f"<Description><Display>{'Fixes and enhancements. ' * 175}</Display></Description>"
+    packages = [
+        Package(BIOS, f"2.{n}.0", ["R640" if n % 250 else "R750"], children=notes)
+        for n in range(5000)
+    ]
+    bad, *good = packages[::250]
+    bad.attributes["hashMD5"] = "0" * 32
+    text = catalog(packages)
+    assert len(text) >= 50_000_000
+    # A site of its own, so that the daemon's peak is that of this load.
+    with open_site(tmp_path) as site:
+        rack, daemon = Rack(site), site.cluster.nodes[0].process.pid
+        rack.machine(Idrac)
+        rack.put({"Catalog.xml": text} | {each.path: each.content for each in [bad, *good]})
+        before, loader, start = peak_kib(daemon), 0, time.monotonic()
+        job = site.cluster.start("firmware_image_load", rack.call("Catalog.xml"))
+        while not rack.client.wait(job, 0.02):
+            loader = max([loader, *map(peak_kib, children(daemon))])
+            assert time.monotonic() < start + 240, "the load does not end"
+        print(f"\n{len(text) / 1e6:.1f} MB, 5,000 components: {time.monotonic() - start:.1f} s")
+        print(f"daemon: peak {peak_kib(daemon) / 1024:.0f} MiB, before {before / 1024:.0f} MiB")
+        print(f"loader: peak {loader / 1024:.0f} MiB, sampled every 20 ms")
+        loaded = site.cluster.result(job).check().output
+    assert sorted(loaded["added"]) == sorted(package.image for package in good)
+    [refused] = loaded["refused"]
+    assert bad.file in refused and loaded["skipped"] == 4980

@@ -1,0 +1,97 @@
+"""Which described image fits which item, and what an item is called."""
+
+import json
+
+import pytest
+
+from lab.bmcs import CrayEx, Idrac, Ilo, Xcc, image_bytes
+from lab.bmcs.dell import BIOS, DISK, DRIVERS, SLOT_PORTS
+from lab.rack import column
+
+
+def bios(rack, model, version, content=None):
+    fits = {"makers": ["Dell*"], "models": [f"PowerEdge {model}"], "ids": ["159"]}
+    return rack.image(BIOS, version, content=content, component="bios", fits=fits)
+
+
+def test_an_idrac_gets_no_bios_of_another_model_with_the_same_id(rack):
+    r750, r650 = rack.machine(Idrac), rack.machine(Idrac, model="R650")
+    own = bios(rack, "R750", "1.15.2")
+    bios(rack, "R640", "2.22.2")
+    plan = rack.plan(no_way_back=True)
+    assert (column(plan, r750, "image"), column(plan, r650, "image")) == ({BIOS: own}, {})
+
+
+@pytest.mark.parametrize("content", [None, b"one file"], ids=["two files", "one file"])
+def test_one_version_for_disjoint_models_makes_two_images(rack, content):
+    r750, r650 = rack.machine(Idrac), rack.machine(Idrac, model="R650")
+    images = [bios(rack, model, "1.15.2", content) for model in ("R750", "R650")]
+    status = rack.status()
+    assert [column(status, bmc, "image")[BIOS] for bmc in (r750, r650)] == images
+
+
+def test_on_other_bmcs_the_id_decides_alone(rack):
+    bmc = rack.machine(Xcc)
+    image = rack.image("UEFI", "24C-2.10", fits={"ids": ["UEFI-U8E1-6"], "models": ["Another"]})
+    assert column(rack.status(), bmc, "image") == {"UEFI": image}
+
+
+def test_an_item_with_the_id_0_is_fitted_by_maker_and_target(rack):
+    bmc = rack.machine(Idrac, parts=[DISK, SLOT_PORTS[0]])
+    fits = {"ids": ["111111"], "makers": ["Dell*"], "targets": ["Mellanox*"]}
+    image = rack.image(SLOT_PORTS[0], "24.42.10.00", fits=fits)
+    assert column(rack.status(), bmc, "image") == {SLOT_PORTS[0]: image}
+
+
+def test_an_image_with_the_id_0_fits_nothing_by_it(rack):
+    bmc = rack.machine(Idrac, parts=[DISK, SLOT_PORTS[0]])
+    image = rack.image(DISK, "99.0", fits={"ids": ["0"], "models": ["Another"], "targets": ["*"]})
+    assert column(rack.status(), bmc, "image") == {} and image in rack.images()
+
+
+def test_an_item_without_an_fqdd_keeps_its_name_through_an_update(rack):
+    bmc = rack.machine(Idrac, early=True, parts=[BIOS, DRIVERS])
+    image = rack.image(DRIVERS, "23.03.05", fits={"ids": ["18981"]})
+    assert sorted(column(rack.status(), bmc, "runs")) == ["BIOS", "Dell OS Driver Pack"]
+    rack.flash(bmc, "Dell OS Driver Pack", image=image).start().ends("updated", writes=1)
+
+
+def load_fas(rack, **fields):
+    """Loads the image `fas`. A field that is None is left out."""
+    usual = {"deviceType": "nodeBMC", "manufacturer": "cray", "models": ["WNC"]}
+    usual |= {"targets": ["Recovery"], "tags": ["default"], "fileName": "nc.itb"}
+    usual |= {"firmwareVersion": "nc.1.7.5", "semanticFirmwareVersion": "1.7.5"}
+    description = {key: value for key, value in (usual | fields).items() if value is not None}
+    image = image_bytes("Recovery", "nc.1.7.5")
+    rack.put({"fas.json": json.dumps(description).encode(), "nc.itb": image})
+    assert rack.load("fas.json")["added"] == ["fas"]
+    return rack.images()["fas"]
+
+
+def test_fas_may_say_filename_and_target(rack):
+    image = load_fas(rack, fileName=None, filename="nc.itb", targets=None, target="BMC")
+    assert (image["file"]["name"], image["fits"]["targets"]) == ("nc.itb", ["BMC"])
+
+
+@pytest.mark.parametrize(
+    "alias", [{"softwareIDs": ["nc:*:*:*"]}, {"softwareId": "nc:*:*:*"}, {"softwareID": "nc:*:*:*"}]
+)
+def test_fas_has_other_spellings_of_software_ids(rack, alias):
+    assert load_fas(rack, **alias)["fits"].get("ids") == ["nc:*:*:*"]
+
+
+def test_cray_and_the_model_of_the_enclosure_fit_a_cray_ex(rack):
+    wnc, cnc = rack.machine(CrayEx), rack.machine(CrayEx, enclosure="CNC")
+    load_fas(rack)
+    status = rack.status()
+    assert [column(status, bmc, "image") for bmc in (wnc, cnc)] == [{"Recovery": "fas"}, {}]
+    assert column(rack.update(no_way_back=True), wnc) == {"Recovery": "updated"}
+
+
+def test_a_cray_ex_is_still_of_hpe_and_a_proliant_is_no_cray(rack):
+    blade, proliant = rack.machine(CrayEx), rack.machine(Ilo)
+    own = rack.image("BMC", "nc.1.7.5", fits={"makers": ["HPE"], "targets": ["Node0.BIOS"]})
+    rack.image("iLO 5", "3.10", fits={"makers": ["cray*"], "targets": ["iLO 5"]})
+    status = rack.status()
+    assert column(status, blade, "image") == {"Node0.BIOS": own}
+    assert column(status, proliant, "image") == {}
