@@ -37,7 +37,7 @@ const DOCUMENTS: [&str; 19] = [
     "tests/README.md",
 ];
 /// The top-level folders: what begins with one of them, in backticks, is a path.
-const FOLDERS: [&str; 5] = ["client", "daemon", "etc", "proto", "tests"];
+const FOLDERS: [&str; 6] = ["client", "daemon", "etc", "inventory", "proto", "tests"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

@@ -75,6 +75,8 @@ pub enum Update {
     RestartBmc,
     /// Delete the `task` at this path, if it still waits for a restart.
     Withdraw { task: String },
+    /// Delete all jobs; with `force` also one that runs.
+    ClearQueue { force: bool },
 }
 
 /// A file for a BMC that does not fetch.
@@ -95,7 +97,7 @@ impl Update {
     /// Seconds for the answer. Some BMCs fetch the image before they answer.
     pub const fn answer_s(&self) -> u64 {
         match self {
-            Update::Fetch { .. } => 120,
+            Update::Fetch { .. } | Update::ClearQueue { .. } => 120,
             Update::Upload(_) => 900,
             Update::RestartBmc | Update::Withdraw { .. } => ANSWER_S,
         }
@@ -111,6 +113,9 @@ pub struct Receipt {
     pub task: Option<String>,
     /// For messages.
     pub said: String,
+    /// The seconds of the header `Retry-After`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after_s: Option<u64>,
 }
 
 impl Receipt {

@@ -57,6 +57,18 @@ impl Fault {
     }
 }
 
+/// What the explanation of a login that a BMC denied begins with.
+pub const DENIED: &str = "the BMC denied the login";
+/// What that explanation has if the login has worked before, and so gets only a short pause.
+pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
+
+impl Miss {
+    /// Whether a BMC denied the login.
+    pub fn is_denial(&self) -> bool {
+        self.why.starts_with(DENIED)
+    }
+}
+
 impl std::fmt::Display for Miss {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "{}: {}", self.fault.word(), self.why)

@@ -194,6 +194,9 @@ pub struct Bmc {
     pub authority: Option<String>,
     /// Seconds that an answer may take.
     pub answer_s: Option<u16>,
+    /// The longest pause after a denied login, while the BMC starts after its own update.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub denial_pause_ms: Option<u64>,
 }
 
 /// The way to log in to a device.
@@ -356,7 +359,15 @@ impl Entry {
             let BmcEntry { kind, address, credential, system, authority, answer_s } = bmc;
             let address = address.ok_or_else(|| RpcError::invalid("bmc", "give its `address`"))?;
             let address = target.locate("bmc", &address)?.or_port(Some(kind.port()));
-            target.bmc = Some(Bmc { kind, address, credential, system, authority, answer_s });
+            target.bmc = Some(Bmc {
+                kind,
+                address,
+                credential,
+                system,
+                authority,
+                answer_s,
+                denial_pause_ms: None,
+            });
         }
         Ok(Device { entry: self, target })
     }

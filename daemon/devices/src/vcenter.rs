@@ -35,6 +35,8 @@ pub struct Host {
     pub guests: Vec<String>,
     /// The task that moves the host into maintenance mode.
     pub entering: Option<String>,
+    /// That task's progress, in percent.
+    pub progress: Option<u8>,
     /// Why the newest task into that mode, or out of it, failed.
     pub failure: Option<String>,
 }

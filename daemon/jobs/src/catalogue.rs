@@ -51,6 +51,7 @@ pub static JOBS: &[&Job] = &[
     &crate::devices::firmware::firmware_image_delete::JOB,
     &crate::devices::firmware::firmware_image_load::JOB,
     &crate::devices::firmware::firmware_image_set::JOB,
+    &crate::devices::firmware::firmware_queue_clear::JOB,
     &crate::devices::firmware::firmware_snapshot_create::JOB,
     &crate::devices::firmware::firmware_snapshot_delete::JOB,
     &crate::devices::firmware::firmware_status::JOB,

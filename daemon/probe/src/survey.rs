@@ -92,7 +92,7 @@ impl Scope {
             let credential = Some(name.clone());
             target.bmc.iter_mut().for_each(|bmc| bmc.credential.clone_from(&credential));
             finding = Finding { credential, ..self.ask_bmc(&target, Purpose::Discover).await };
-            if !finding.misses().any(bmc::logins::is_denial) {
+            if !finding.misses().any(cell::Miss::is_denial) {
                 break;
             }
         }

@@ -108,7 +108,7 @@ enum Who {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, Who); 98] = [
+const JOBS: [(&str, Who); 99] = [
     ("cert_info", Who::Administrators),
     ("cert_update", Who::Administrators),
     ("clock_accept", Who::Administrators),
@@ -153,6 +153,7 @@ const JOBS: [(&str, Who); 98] = [
     ("firmware_image_delete", Who::Administrators),
     ("firmware_image_load", Who::Administrators),
     ("firmware_image_set", Who::Administrators),
+    ("firmware_queue_clear", Who::Administrators),
     ("firmware_snapshot_create", Who::Administrators),
     ("firmware_snapshot_delete", Who::Administrators),
     ("firmware_status", Who::OrMonitors),

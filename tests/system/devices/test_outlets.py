@@ -56,12 +56,25 @@ GEIST = "21239.5.2.3.5.1"
 EATON = "534.6.6.7.6.6.1"
 
 
-def make(kind, table, index, on, off, status, outlet="8"):
+def make(kind, table, index, on, off, status):
     """`on` and `off` are a column and the value to write. `status` is a column, on and off."""
     writes = (f"{table}.{column}.{index}={value}" for column, value in (on, off))
     column, *readings = status
     pdu = {"kind": kind} if isinstance(kind, str) else kind
-    return Model(pdu, outlet, *writes, f"{table}.{column}.{index}", *readings)
+    return Model(pdu, "8", *writes, f"{table}.{column}.{index}", *readings)
+
+
+def by_oids(table, unit, on, off, status):
+    """A model that is configured as the manual's table says. `unit` stands before the outlet."""
+
+    def oid(column):
+        return f"{ENTERPRISES}.{table}.{column}{unit}"
+
+    pdu = {"kind": "oid", "oid": oid(on[0]), "on": on[1], "off": off[1]}
+    pdu["status"] = {"oid": oid(status[0]), "on": status[1], "off": status[2]}
+    if off[0] != on[0]:
+        pdu["off_oid"] = oid(off[0])
+    return make(pdu, table, f"{unit}.8".lstrip("."), on, off, status)
 
 
 MODELS = {
@@ -70,12 +83,12 @@ MODELS = {
     "oid-off_oid": make(TWO_COMMANDS, "32473", "8", on=(1, 0), off=(3, 0), status=(2, 7, 8)),
     "sentry3": make("sentry3", SENTRY3, "1.1.8", on=(11, 1), off=(11, 2), status=(5, 1, 0)),
     # These follow the SNMP driver of OpenStack Ironic.
-    "sentry4": make("sentry4", SENTRY4, "1.1.8", on=(2, 1), off=(2, 2), status=(1, 11, 10)),
-    "raritan": make("raritan", RARITAN, "1.8", on=(2, 1), off=(2, 0), status=(3, 7, 8)),
-    "geist": make("geist", GEIST, "8", on=(6, 2), off=(6, 4), status=(4, 1, 2)),
+    "sentry4": by_oids(SENTRY4, ".1.1", on=(2, 1), off=(2, 2), status=(1, 11, 10)),
+    "raritan": by_oids(RARITAN, ".1", on=(2, 1), off=(2, 0), status=(3, 7, 8)),
+    "geist": by_oids(GEIST, "", on=(6, 2), off=(6, 4), status=(4, 1, 2)),
     # Ironic's description has off in column 3 and on in column 4, as Network UPS Tools does.
     # Ironic's constants are swapped. The index is the unit in a chain, then the outlet.
-    "eaton": make("eaton", EATON, "0.8", on=(4, 0), off=(3, 0), status=(2, 1, 0), outlet="0.8"),
+    "eaton": by_oids(EATON, ".0", on=(4, 0), off=(3, 0), status=(2, 1, 0)),
 }
 
 

@@ -1,6 +1,7 @@
 //! Which image an item gets, and which rule is in the way.
 
-use super::image::{DEFAULT_TAG, Image, Images, Misfit};
+use super::fits::Misfit;
+use super::image::{DEFAULT_TAG, Image, Images};
 use super::inventory::Item;
 use super::version::{Order, is_absent};
 use crate::order::System;
@@ -54,7 +55,26 @@ impl<'a> Choice<'a> {
     /// The item's image of a version, whatever its tag.
     pub fn image_of(self, version: &str) -> Option<Named<'a>> {
         let mut running = self.images.iter().filter(|(_, one)| one.is_run_by(version));
-        running.find(|(_, image)| image.misfit(&self.system.is, self.item).is_none())
+        running.find(|(_, image)| self.fits(image))
+    }
+
+    fn fits(self, image: &Image) -> bool {
+        image.fits.misfit(self.system, self.item).is_none()
+    }
+
+    /// How an image stands to the running version by the dates of a catalog. `None` if the image
+    /// has no date, or if both versions are dotted numbers.
+    fn compare_dates(self, image: &Image) -> Option<Ordering> {
+        let released = image.released()?;
+        if Order::of_number(&image.version).and(Order::of_number(&self.item.version)).is_some() {
+            return None;
+        }
+        if let Some(running) = self.way_back().and_then(|(_, running)| running.released()) {
+            return Some(released.cmp(&running));
+        }
+        // Only the catalog's newest image is taken to be newer than an unknown version.
+        let is_newer = |other: &Image| other.released() > Some(released) && self.fits(other);
+        Some(if self.images.values().any(is_newer) { Ordering::Equal } else { Ordering::Greater })
     }
 
     fn order(self) -> Option<Order> {
@@ -63,7 +83,8 @@ impl<'a> Choice<'a> {
 
     /// How an image stands to the version that runs.
     pub fn compare(self, image: &Image) -> Compared {
-        match image.order().zip(self.order()).map(|(theirs, own)| theirs.cmp(&own)) {
+        let by_number = || image.order().zip(self.order()).map(|(theirs, own)| theirs.cmp(&own));
+        match self.compare_dates(image).or_else(by_number) {
             _ if image.is_run_by(&self.item.version) => Compared::Same,
             Some(Ordering::Greater) => Compared::Newer,
             Some(Ordering::Less) => Compared::Older,
@@ -76,8 +97,11 @@ impl<'a> Choice<'a> {
         let (to, tag) = (wish.to.as_deref(), wish.tag.as_deref().unwrap_or(DEFAULT_TAG));
         let is_named = to == Some(name);
         let counts = |rule: &Misfit| !(is_named && wish.any_device) || *rule == Misfit::Target;
-        if let Some(rule) = image.misfit(&self.system.is, self.item).filter(counts) {
-            return Some((Objection::Fit(rule), image.explain(rule, &self.system.is, self.item)));
+        if let Some(rule) = image.fits.misfit(self.system, self.item).filter(counts) {
+            return Some((
+                Objection::Fit(rule),
+                image.fits.explain(rule, &self.system.is, self.item),
+            ));
         }
         let is_other = |to: &&str| {
             !image.is_run_by(to) && Order::of_number(to).is_none_or(|o| Some(o) != image.order())
@@ -117,7 +141,12 @@ impl<'a> Choice<'a> {
         }
         let is_meant = |image: &Image| wish.to.as_ref().is_some_and(|to| image.is_run_by(to));
         let name_key = tiebeam_proto::natural::key;
-        fitting.sort_by_cached_key(|(_, one)| (is_meant(one), one.order(), name_key(&one.version)));
+        let goes_by_date = fitting.iter().all(|(_, one)| one.released().is_some())
+            && fitting.iter().any(|(_, one)| Order::of_number(&one.version).is_none());
+        fitting.sort_by_cached_key(|(_, one)| {
+            let date = one.released().filter(|_| goes_by_date);
+            (is_meant(one), date, one.order(), name_key(&one.version))
+        });
         let wants_oldest = wish.to.as_deref() == Some("oldest");
         let best = if wants_oldest { fitting.first() } else { fitting.last() };
         match (best, objections.into_iter().max()) {
@@ -136,6 +165,12 @@ impl<'a> Choice<'a> {
         }
     }
 
+    /// Says so if the way back is in the BMC alone.
+    pub fn way_back_note(self, image: &Image) -> Option<String> {
+        let is_only_way = image.bmc_keeps_previous && self.way_back().is_none();
+        is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))
+    }
+
     /// Why an image that fits is not written.
     pub fn refusal(self, image: &Image, wish: &Wish) -> Option<String> {
         let power = self.system.power.clone().unwrap_or_default();
@@ -146,7 +181,7 @@ impl<'a> Choice<'a> {
             }
             Compared::Older if !wish.older => "the image is older; `older: true` allows that",
             Compared::NoOrder if !wish.older => "the versions have no order; see `older: true`",
-            _ if !wish.no_way_back && self.way_back().is_none() => {
+            _ if !wish.no_way_back && !image.bmc_keeps_previous && self.way_back().is_none() => {
                 "no image of the running version is stored; `no_way_back: true` allows that"
             }
             _ => return None,

@@ -2,8 +2,9 @@
 //! versions, so fields are only added, each with a default.
 
 use super::image::File;
+use super::inventory::Item;
 use crate::address::Address;
-use crate::order::Logins;
+use crate::order::{Logins, System};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -128,6 +129,30 @@ pub struct Load {
     pub bare: Option<(String, Value)>,
     /// The member's `images.folder`; added on that member.
     pub folder: Option<PathBuf>,
+    /// The SHA-256 that the file `from` must have.
+    pub sha256: Option<String>,
+    /// What is wanted of a catalog. Without this, a load only says that it has found one.
+    pub selection: Option<Selection>,
+    /// Catalogs that were loaded before, in which a bare package is looked up.
+    pub known_catalogs: Vec<String>,
+}
+
+/// Which packages of a catalog are loaded, and how.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Selection {
+    /// Each model among the registered machines, with the parts that any of them has.
+    pub machines: Vec<(System, Vec<Item>)>,
+    /// Patterns of further models, for which every package is wanted.
+    pub models: Vec<String>,
+    /// Whether every package is wanted.
+    pub all: bool,
+    /// Whether driver packs and diagnostics are wanted, too.
+    pub tools: bool,
+    /// Whether a missing file is fetched from the place that the catalog names.
+    pub download: bool,
+    /// Whether the packages are only listed.
+    pub is_dry_run: bool,
 }
 
 /// What a load brought.
@@ -137,4 +162,24 @@ pub struct Loaded {
     pub images: Vec<(String, Value)>,
     /// Why, by file.
     pub refused: BTreeMap<String, String>,
+    /// Whether nothing was read, because there is a catalog and the order has no selection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_selection: bool,
+    /// Components of a catalog that were not selected; `None` without a catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<u64>,
+    /// The packages of a catalog that a dry run would load.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listed: Vec<Listed>,
+}
+
+/// A file in the output of a dry run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Listed {
+    /// The name of its image.
+    pub image: String,
+    /// The file's name.
+    pub file: String,
+    /// The size.
+    pub bytes: u64,
 }

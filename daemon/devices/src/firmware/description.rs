@@ -4,6 +4,19 @@
 use super::image::Image;
 use serde_json::{Value, json};
 use tiebeam_core::tree::merge_patch;
+use tiebeam_proto::yaml::{self, Content, Node};
+
+const LISTS: [&str; 9] = [
+    "fits/classes",
+    "fits/ids",
+    "fits/makers",
+    "fits/models",
+    "fits/pci",
+    "fits/systems",
+    "fits/targets",
+    "needs/power",
+    "tags",
+];
 
 /// An image in a package, before its file is read.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,11 +35,21 @@ pub struct Description {
 /// Says what is wrong with the first bad one.
 pub fn read(bytes: &[u8]) -> Result<Vec<Description>, String> {
     let text = tiebeam_proto::pem::text(bytes);
-    let mut all: Value = serde_json::from_str(&text).map_err(|why| format!("no JSON: {why}"))?;
-    match all.get_mut("images").map(Value::take).unwrap_or(all) {
-        Value::Array(list) if !list.is_empty() => list.into_iter().map(one).collect(),
-        single => Ok(vec![one(single)?]),
+    let mut all = yaml::read_json(&text).map_err(|why| format!("no JSON: {why}"))?;
+    if let Content::Map(members) = &mut all.content
+        && let Some(at) = members.iter().position(|(name, _)| name.text == "images")
+    {
+        all = members.swap_remove(at).1;
     }
+    let nodes = match all.content {
+        Content::List(list) if !list.is_empty() => list,
+        _ => vec![all],
+    };
+    let read_one = |mut node: Node| {
+        node.keep_strings(&["/fits", "/models", "/tags"]);
+        one(node.to_value().map_err(|why| why.to_string())?)
+    };
+    nodes.into_iter().map(read_one).collect()
 }
 
 fn one(given: Value) -> Result<Description, String> {
@@ -36,6 +59,9 @@ fn one(given: Value) -> Result<Description, String> {
     let map = map.ok_or("`version` is missing")?;
     let mut text = |key: &str| Some(map.remove(key)?.as_str()?.to_owned());
     let (name, file) = (text("name"), text("file").ok_or("`file` must name the image's file")?);
+    if let Some(Err(why)) = name.as_deref().map(tiebeam_inventory::name::check) {
+        return Err(format!("`name` of the description: {why}"));
+    }
     normalise(&mut fields);
     Image::read(&fields).map_err(|error| error.message)?;
     Ok(Description { name, file, fields })
@@ -43,8 +69,7 @@ fn one(given: Value) -> Result<Description, String> {
 
 /// Takes `ids: 159` for `["159"]`, and `power: [on]`, which YAML reads as true, for `["on"]`.
 pub fn normalise(fields: &mut Value) {
-    let lists = ["fits/ids", "fits/makers", "fits/models", "fits/targets", "tags", "needs/power"];
-    for place in lists {
+    for place in LISTS {
         let Some(list) = fields.pointer_mut(&format!("/{place}")) else { continue };
         let text = |item: Value| match item {
             Value::Bool(is_on) => json!(if is_on { "on" } else { "off" }),
@@ -62,7 +87,8 @@ pub fn normalise(fields: &mut Value) {
 
 fn translate(given: &Value) -> Value {
     let filled = |key: &str| given[key].as_str().filter(|text| !text.is_empty());
-    let targets = given.get("targets").unwrap_or(&given["target"]);
+    let first = |keys: &[&str]| keys.iter().find_map(|key| given.get(key)).unwrap_or(&Value::Null);
+    let targets = first(&["targets", "target"]);
     let words = targets.to_string().to_lowercase();
     let signs =
         [("bmc", "bmc"), ("ilo", "bmc"), ("bios", "bios"), ("rom", "bios"), ("cpld", "cpld")];
@@ -74,7 +100,7 @@ fn translate(given: &Value) -> Value {
         _ => Some("host"),
     };
     json!({
-        "file": given["fileName"],
+        "file": first(&["fileName", "filename"]),
         "component": component,
         "version": given["firmwareVersion"],
         "order": filled("semanticFirmwareVersion"),
@@ -83,7 +109,7 @@ fn translate(given: &Value) -> Value {
             // The packages say "intel" where BMCs say "Intel Corporation".
             "makers": filled("manufacturer").map(|maker| format!("{maker}*")),
             "models": given["models"],
-            "ids": given["softwareIds"],
+            "ids": first(&["softwareIds", "softwareIDs", "softwareId", "softwareID"]),
             "targets": targets,
         },
         "needs": given.get("allowableDeviceStates").map(|states| json!({"power": states})),

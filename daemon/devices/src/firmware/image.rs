@@ -1,8 +1,8 @@
 //! One firmware file and what it fits. `daemon/docs/firmware.md` has the table of fields.
 
-use super::inventory::Item;
+use super::fits::Fits;
 use super::version::Order;
-use crate::entry::{Identity, read_fields};
+use crate::entry::read_fields;
 use crate::registry::entries;
 use crate::select;
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::Tree;
 use tiebeam_proto::RpcError;
+use tiebeam_proto::time::Time;
 
 /// The tag of images and updates that name none.
 pub const DEFAULT_TAG: &str = "default";
@@ -25,16 +26,46 @@ pub type Images = BTreeMap<String, Image>;
 #[serde(default, deny_unknown_fields)]
 #[expect(missing_docs, reason = "the manual has the table of fields")]
 pub struct Image {
+    pub bmc_keeps_previous: bool,
+    pub catalog: Option<String>,
+    compare: Comparison,
     pub component: Component,
+    pub evacuate: Option<bool>,
     pub file: File,
-    fits: Fits,
+    pub fits: Fits,
     pub needs: Needs,
     order: Option<String>,
+    released: Option<String>,
     pub restart: Option<Restart>,
+    pub restart_if_staged: bool,
     pub settle_s: u16,
     tags: Vec<String>,
     pub version: String,
     pub wait_s: u16,
+}
+
+/// The fields that need the feature level for makers' catalogs.
+pub const CATALOG_FIELDS: [&str; 9] = [
+    "/bmc_keeps_previous",
+    "/catalog",
+    "/compare",
+    "/evacuate",
+    "/fits/classes",
+    "/fits/pci",
+    "/fits/systems",
+    "/released",
+    "/restart_if_staged",
+];
+
+/// How the version that a device says is compared with an image's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Comparison {
+    /// The whole strings.
+    #[default]
+    Text,
+    /// The first dotted numbers, where both have one.
+    Number,
 }
 
 /// Kinds of targets, in the order in which a machine is updated.
@@ -87,15 +118,6 @@ impl File {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Fits {
-    ids: Vec<String>,
-    makers: Vec<String>,
-    models: Vec<String>,
-    targets: Vec<String>,
-}
-
 /// What a machine must be like.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -104,16 +126,6 @@ pub struct Needs {
     pub power: Vec<String>,
     /// The oldest version from which one step leads to the image.
     pub from: Option<String>,
-}
-
-/// The rule that leaves an image out. A later one is nearer to fitting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "each is a list of `fits`")]
-pub enum Misfit {
-    Target,
-    Maker,
-    Id,
-    Model,
 }
 
 /// The stored images.
@@ -138,13 +150,17 @@ impl Image {
             return Err(RpcError::invalid(field, "put it in quotes: as a number, 1.10 is 1.1"));
         }
         let image: Image = read_fields(fields)?;
-        let (Fits { ids, makers, models, targets }, needs) = (&image.fits, &image.needs);
-        let names_machines = !(targets.is_empty() || makers.is_empty() && models.is_empty());
+        let needs = &image.needs;
         let is_ordered = |text: &Option<String>| text.iter().all(|text| Order::of(text).is_some());
         let rules = [
             (!image.version.trim_matches([' ', '*']).is_empty(), "version", "it is missing"),
-            (!ids.is_empty() || names_machines, "fits", "give `ids`, or `targets` and `models`"),
+            (image.fits.is_specific(), "fits", "give `ids`, or `targets` and `models`"),
             (is_ordered(&image.order), "order", "give a dotted number such as 1.15.2"),
+            (
+                image.released.is_some() == image.released().is_some(),
+                "released",
+                "give a time with its zone",
+            ),
             (is_ordered(&needs.from), "needs", "`from` is a dotted number such as 1.8.0"),
             (needs.power.iter().all(|p| p == "on" || p == "off"), "needs", "`power` has on, off"),
         ];
@@ -155,12 +171,27 @@ impl Image {
     /// Whether a device that says this text runs the image.
     pub fn is_run_by(&self, text: &str) -> bool {
         let (version, text) = (self.version.trim(), text.trim());
+        if self.compare == Comparison::Number
+            && let Some((own, theirs)) = Order::of(version).zip(Order::of(text))
+        {
+            return own == theirs;
+        }
         version.strip_suffix('*').map_or(version == text, |start| text.starts_with(start))
     }
 
     /// What images are compared by.
     pub fn order(&self) -> Option<Order> {
         Order::of(self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')))
+    }
+
+    /// When the maker released the image. This orders versions that are no dotted numbers.
+    pub fn released(&self) -> Option<Time> {
+        Time::parse(self.released.as_deref()?)
+    }
+
+    /// Whether the machine has to leave Slurm and vCenter for this image.
+    pub fn evacuates(&self) -> bool {
+        self.evacuate != Some(false) || self.restarts_host()
     }
 
     /// The image's own restart, or that of its component.
@@ -182,39 +213,8 @@ impl Image {
         self.tags.iter().map(String::as_str).chain(self.tags.is_empty().then_some(DEFAULT_TAG))
     }
 
-    /// Why the image is not for this item of this machine.
-    pub fn misfit(&self, is: &Identity, item: &Item) -> Option<Misfit> {
-        let Fits { ids, makers, models, targets } = &self.fits;
-        let by_id = item.software_id.as_ref().filter(|_| !ids.is_empty());
-        let by_id = by_id.map(|id| is_matched(ids, id));
-        let lacks = |patterns: &[String], fact: &Option<String>| {
-            !patterns.is_empty() && !is_matched(patterns, fact.as_deref().unwrap_or_default())
-        };
-        match by_id {
-            Some(true) if targets.is_empty() => None,
-            _ if !item.is_named_by(targets) => Some(Misfit::Target),
-            Some(fits) => (!fits).then_some(Misfit::Id),
-            None if makers.is_empty() && models.is_empty() => Some(Misfit::Id),
-            None if lacks(makers, &is.maker) => Some(Misfit::Maker),
-            None => lacks(models, &is.model).then_some(Misfit::Model),
-        }
-    }
-
-    /// A misfit in words.
-    pub fn explain(&self, misfit: Misfit, is: &Identity, item: &Item) -> String {
-        let (rule, wanted, found) = match misfit {
-            Misfit::Target => ("target", &self.fits.targets, Some(&item.target)),
-            Misfit::Maker => ("maker", &self.fits.makers, is.maker.as_ref()),
-            Misfit::Id => ("software id", &self.fits.ids, item.software_id.as_ref()),
-            Misfit::Model => ("model", &self.fits.models, is.model.as_ref()),
-        };
-        format!("is for the {rule} {}, not {}", wanted.join(" or "), found.map_or("none", |f| f))
-    }
-
     /// Whether both images are one release for the same things, whatever their files.
     pub fn is_twin(&self, other: &Image) -> bool {
-        let meet = |a: &[String], b: &[String]| b.iter().any(|text| is_matched(a, text));
-        let (own, their) = (&self.fits, &other.fits);
         // Builds often differ behind the number, so only a given order proves equality.
         let is_release = self.version == other.version
             || self.order.as_ref().or(other.order.as_ref()).is_some()
@@ -222,7 +222,6 @@ impl Image {
         is_release
             && self.component == other.component
             && self.tags().any(|tag| other.tags().any(|theirs| tag == theirs))
-            && (own.targets == their.targets || meet(&own.targets, &their.targets))
-            && (meet(&own.models, &their.models) || meet(&own.ids, &their.ids))
+            && self.fits.overlaps(&other.fits)
     }
 }

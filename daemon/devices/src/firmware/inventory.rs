@@ -1,6 +1,8 @@
 //! What a BMC says of firmware: its items and its tasks. Jobs record these, so they are a format.
 
-use super::image::is_matched;
+use super::image::{Component, is_matched};
+use super::makers::Profile;
+use super::task::Task;
 use crate::cell::text;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,6 +24,18 @@ pub struct Inventory {
     pub defect: Option<String>,
     /// By how many seconds the BMC's clock is ahead; only in a [`Depth::Full`] look.
     pub clock_ahead_s: i64,
+    /// What could not be read, although the versions could.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Whether `when: now` makes the BMC restart the machine.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub restarts_host_itself: bool,
+    /// Components that the BMC writes only during a restart, although their default is none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<Component>,
+    /// Whether `firmware_queue_clear` works on this BMC.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub can_clear_queue: bool,
 }
 
 /// How much a look reads: a BMC needs about a second for each resource.
@@ -48,39 +62,24 @@ pub struct Item {
     pub path: String,
     /// The maker's id of what fits there.
     pub software_id: Option<String>,
+    /// Further ids of that kind, from the maker's extension.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_ids: Vec<String>,
+    /// The maker's kind of part. Parts of several kinds may share an id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
+    /// The PCI ids in hex: `VENDOR:DEVICE:SUBVENDOR:SUBDEVICE`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pci: Option<String>,
+    /// Whether the item only repeats another one of the same target, if there is such an item.
+    #[serde(skip)]
+    pub is_repeated: bool,
     /// As the device says it.
     pub version: String,
     /// Whether the BMC says that it cannot update the item.
     pub is_fixed: bool,
     /// Whether the item belongs to all systems of a BMC that has several.
     pub is_shared: bool,
-}
-
-/// A task of a BMC.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Task {
-    /// Where the task is on the BMC.
-    pub path: String,
-    /// How far the task is.
-    pub phase: Phase,
-    /// The BMC's own words.
-    pub said: String,
-    /// Only for display: many BMCs write on at 100.
-    pub percent: Option<u8>,
-}
-
-/// How far a task is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Phase {
-    /// The task has not ended, and does not wait for a restart.
-    Running,
-    /// The image waits for a restart.
-    Staged,
-    /// The task has ended well.
-    Done,
-    /// The task has ended badly.
-    Failed,
 }
 
 /// The last part of a path.
@@ -99,18 +98,36 @@ impl Inventory {
         let open = self.tasks.iter().find(|task| task.is_open())?;
         Some(format!("its BMC has the task {} open ({})", open.path, open.said))
     }
+
+    /// The same with the way out, for a BMC that is to get an image.
+    pub fn blocking_task(&self) -> Option<String> {
+        let way_out =
+            if self.can_clear_queue { "; firmware_queue_clear deletes a stuck one" } else { "" };
+        self.unrest().map(|why| format!("{why}{way_out}"))
+    }
 }
 
 impl Item {
+    /// The ids by which images name the item. BMCs give 0 to parts that have no id.
+    pub fn ids(&self) -> impl Iterator<Item = &String> {
+        self.software_id.iter().chain(&self.other_ids).filter(|id| *id != "0")
+    }
+
     /// Whether one of the patterns fits the target, the id or the name.
     pub fn is_named_by(&self, patterns: &[String]) -> bool {
         [&self.target, &self.id, &self.name].iter().any(|text| is_matched(patterns, text))
     }
 
     /// The installed items among a BMC's resources, without those of its other `systems`.
-    pub fn all(resources: &[(String, Value)], own: &str, systems: &[String]) -> Vec<Item> {
+    pub fn all(
+        profile: &dyn Profile,
+        resources: &[(String, Value)],
+        own: &str,
+        systems: &[String],
+    ) -> Vec<Item> {
         let mut items = Vec::from_iter(resources.iter().filter_map(|(path, resource)| {
-            let item = Item::of(path, resource)?;
+            let mut item = Item::of(path, resource);
+            profile.describe_item(resource, &mut item);
             let links = || resource["RelatedItem"].as_array().into_iter().flatten();
             let owns = |system: &&String| {
                 let below = |path: &str| format!("{}/", path.trim_end_matches('/'));
@@ -123,31 +140,26 @@ impl Item {
             (owners.is_empty() || owners.contains(&id_of(own)))
                 .then_some(Item { is_shared, ..item })
         }));
-        // Dell lists what runs twice, as "Current" and as "Installed".
-        items.sort_by_key(|item| (item.target.clone(), item.id.starts_with("Current-")));
-        items
-            .dedup_by(|twin, first| twin.target == first.target && twin.id.starts_with("Current-"));
+        items.sort_by_key(|item| (item.target.clone(), item.is_repeated));
+        items.dedup_by(|twin, first| twin.target == first.target && twin.is_repeated);
         for alike in items.chunk_by_mut(|a, b| a.target == b.target).filter(|all| all.len() > 1) {
             alike.iter_mut().for_each(|item| item.target = format!("{} {}", item.target, item.id));
         }
         items
     }
 
-    fn of(path: &str, resource: &Value) -> Option<Item> {
+    fn of(path: &str, resource: &Value) -> Item {
         let id = text(&resource["Id"]).unwrap_or_else(|| id_of(path).to_owned());
         let name = text(&resource["Name"]).unwrap_or_default();
         let telling =
             Some(name.clone()).filter(|name| !["", "Software Inventory"].contains(&&**name));
         let is_hash = id.len() >= 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let target = match id.split_once('-') {
-            Some(("Previous" | "Available", _)) => return None,
-            Some(("Installed" | "Current", rest)) => {
-                rest.split_once("__").map(|(_, place)| place.to_owned()).or(telling)
-            }
-            _ if is_hash => telling.or(text(&resource["Description"])),
-            _ => telling.filter(|_| id.bytes().all(|byte| byte.is_ascii_digit())),
+        let target = if is_hash {
+            telling.or(text(&resource["Description"]))
+        } else {
+            telling.filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()))
         };
-        Some(Item {
+        Item {
             target: target.unwrap_or_else(|| id.clone()),
             id,
             name,
@@ -155,73 +167,7 @@ impl Item {
             software_id: text(&resource["SoftwareId"]),
             version: text(&resource["Version"]).unwrap_or_default(),
             is_fixed: resource["Updateable"] == false,
-            is_shared: false,
-        })
-    }
-}
-
-impl Task {
-    /// Reads a task, or a job of Dell's list; `None` if the resource is neither.
-    pub fn of(path: &str, resource: &Value) -> Option<Task> {
-        let state = text(&resource["TaskState"]).or(text(&resource["JobState"]))?;
-        let last = resource["Messages"].as_array().and_then(|all| all.last()).unwrap_or(resource);
-        let words = format!("{} {}", last["MessageId"], last["Message"]).to_lowercase();
-        let has = |signs: &[&str]| signs.iter().any(|sign| words.contains(sign));
-        // "Wait, and do not restart" has all the words of a wish for a restart.
-        let awaits_restart = has(&["awaittoactivate", "awaittoupdate", "successfully scheduled"])
-            || has(&["restart", "reboot", "reset"])
-                && has(&["pending", "required", "awaiting", "waiting for", "next "])
-                && !has(&[" not ", "no re", "n't"]);
-        let phase = match state.as_str() {
-            "Completed" if resource["TaskStatus"] != "Critical" => Phase::Done,
-            "Completed" | "CompletedWithErrors" => Phase::Failed,
-            "Exception" | "Killed" | "Cancelled" | "Failed" => Phase::Failed,
-            _ if awaits_restart || state == "Scheduled" => Phase::Staged,
-            _ => Phase::Running,
-        };
-        let message = text(&last["Message"]).or(text(&last["MessageId"]));
-        let said =
-            Vec::from_iter([text(&resource["Name"]), Some(state), message].into_iter().flatten());
-        let percent = resource["PercentComplete"].as_u64().and_then(|n| n.try_into().ok());
-        Some(Task { path: path.to_owned(), phase, said: said.join(": "), percent })
-    }
-
-    /// Whether a task writes firmware. Makers mark such tasks in their own words.
-    pub fn is_update(resource: &Value) -> bool {
-        let words = resource.to_string().to_lowercase();
-        ["update", "firmware", "flash"].iter().any(|word| words.contains(word))
-    }
-
-    /// Whether the task may still write.
-    pub fn is_open(&self) -> bool {
-        matches!(self.phase, Phase::Running | Phase::Staged)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn only_a_wish_for_a_restart_makes_an_open_task_staged() {
-        for (state, status, message, phase) in [
-            ("New", "OK", "", Phase::Running),
-            ("Pending", "OK", "", Phase::Running),
-            ("Running", "OK", "Write pending. Do not restart the server.", Phase::Running),
-            ("Running", "OK", "No reboot required.", Phase::Running),
-            ("Pending", "OK", "A restart is required.", Phase::Staged),
-            ("Starting", "OK", "Task successfully scheduled.", Phase::Staged),
-            ("Completed", "Warning", "Restart pending", Phase::Done),
-            ("Completed", "Critical", "", Phase::Failed),
-            ("Exception", "OK", "", Phase::Failed),
-        ] {
-            let task = json!({
-                "TaskState": state,
-                "TaskStatus": status,
-                "Messages": [{"Message": message}],
-            });
-            assert_eq!(Task::of("/1", &task).unwrap().phase, phase, "{state} {message}");
+            ..Item::default()
         }
     }
 }

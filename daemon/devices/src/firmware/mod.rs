@@ -5,9 +5,14 @@
 //! The files lie in the [`depot`] of members.
 
 pub mod choice;
+pub mod dell_catalog;
 pub mod depot;
 pub mod description;
+pub mod fits;
+pub mod fwpkg;
 pub mod image;
 pub mod inventory;
+pub mod makers;
+pub mod task;
 pub mod verdict;
 pub mod version;

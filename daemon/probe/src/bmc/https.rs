@@ -85,7 +85,8 @@ fn path_of(link: &str) -> Option<String> {
     Some(link.parse::<Uri>().ok()?.path_and_query()?.to_string())
 }
 
-fn header<'a>(answer: &'a Response<Value>, name: &str) -> Option<&'a str> {
+/// The value of a header.
+pub fn header<'a>(answer: &'a Response<Value>, name: &str) -> Option<&'a str> {
     answer.headers().get(name)?.to_str().ok()
 }
 
@@ -159,7 +160,10 @@ impl Link {
             }
             Ok(Response::from_parts(head, body))
         };
-        let silent = |_| Fault::Silent.because(format!("the BMC did not answer within {limit:?}"));
+        let silent = |_| {
+            Fault::Silent
+                .because(format!("the BMC did not answer within {limit:?}; see bmc.answer_s"))
+        };
         let answer = tokio::time::timeout(limit, exchange).await.map_err(silent)??;
         self.open = Some(sender);
         Ok(answer)

@@ -1,164 +1,147 @@
 //! Reading a BMC's firmware, its update tasks, and what speaks against an update.
 
 use super::https::Client;
-use super::redfish::{ROOT, allowed, entries, linked, members};
-use super::upload;
-use serde_json::Value;
+use super::redfish::{allowed, entries, linked, members};
+use super::service::UpdateService;
+use super::{tasks, upload};
+use serde_json::{Value, json};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tiebeam_devices::cell::{Miss, text};
-use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item, Phase, Task, id_of};
+use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item, id_of};
+use tiebeam_devices::firmware::task::Phase;
+use tiebeam_devices::order::System;
+use tiebeam_devices::select::texts;
 use tiebeam_proto::time::Time;
 
-/// Tasks that are looked at, the newest: each costs a request.
-const TASKS_MAX: usize = 12;
-
-/// The action that makes a BMC fetch an image.
-pub fn update_action(service: &Value) -> &Value {
-    &service["Actions"]["#UpdateService.SimpleUpdate"]
-}
-
-/// One look at the system at `path`.
+/// One look at the system at `path`. The maker's profile adds to `described`.
 pub async fn read(
     client: &mut Client<'_>,
     (path, system): (&str, &Value),
+    described: &mut System,
     depth: &Depth,
 ) -> Result<Inventory, Miss> {
     let mut found = Inventory::default();
+    let mut bmc = UpdateService::read(client, system).await?;
     if let Depth::Watch(Some(own)) = depth {
-        found.tasks.extend(Task::of(own, &client.get_task(own).await?));
+        found.tasks.extend(tasks::one(client, &bmc, own).await?);
     }
     if found.tasks.iter().all(|own| own.phase != Phase::Running) {
-        let root = client.get(ROOT).await?;
-        let service = linked(client, &root["UpdateService"]).await?;
-        let listed = update_tasks(client, &root).await?;
-        found.tasks.extend(listed.iter().filter_map(|(path, task)| Task::of(path, task)));
-        found.tasks.extend(makers_task(&service));
-        let systems = members(client, &root["Systems"]).await?;
-        let mut resources = installed(client, &service).await?;
-        drop_spare_images(client, system, &mut resources).await?;
-        found.items = Item::all(&resources, path, &systems);
+        bmc.read_manager(client).await?;
         if *depth == Depth::Full {
-            found.obstacle = obstacle(client, &service).await?;
-            if service["ServiceEnabled"] != false && upload::is_offered(&service) {
-                found.needs_upload = found.obstacle.take().is_some();
-            }
-            found.defect = defect(client, &root, system).await?;
-            found.clock_ahead_s = clock_ahead_s(&manager(client, system).await?).unwrap_or(0);
+            read_conditions(client, &mut bmc, &mut found).await?;
+            bmc.profile().describe_system(bmc.resources(), described);
         }
+        let profile = bmc.profile();
+        found.tasks.extend(tasks::updates(client, &bmc).await?.into_iter().map(|(task, _)| task));
+        found.tasks.extend(profile.service_task(&bmc.service));
+        let systems = members(client, &bmc.root["Systems"]).await?;
+        let mut resources = installed(client, &bmc).await?;
+        let spare = profile.spare_items(&bmc.manager, &resources);
+        resources.retain(|(path, _)| !spare.contains(path));
+        found.items = Item::all(profile, &resources, path, &systems);
     }
     found.tasks.iter_mut().for_each(|task| task.said = client.conversation.login.mask(&task.said));
     Ok(found)
 }
 
-async fn installed(client: &mut Client<'_>, service: &Value) -> Result<Vec<(String, Value)>, Miss> {
-    let list = service.get("FirmwareInventory").unwrap_or(&service["SoftwareInventory"]);
-    let mut resources = Vec::new();
-    for path in members(client, list).await? {
-        let resource = client.get(&path).await?;
-        resources.extend(resource.is_object().then_some((path, resource)));
-    }
-    Ok(resources)
-}
-
-/// OpenBMC lists an uploaded or a former image beside the one that runs, under the same words.
-async fn drop_spare_images(
+/// Reads everything that decides whether and how the BMC gets an image.
+async fn read_conditions(
     client: &mut Client<'_>,
-    system: &Value,
-    resources: &mut Vec<(String, Value)>,
+    bmc: &mut UpdateService<'_>,
+    found: &mut Inventory,
 ) -> Result<(), Miss> {
-    let is_bmcs = |resource: &Value| resource["Description"] == "BMC image";
-    if resources.iter().filter(|(_, resource)| is_bmcs(resource)).count() > 1 {
-        let links = &manager(client, system).await?["Links"];
-        if let Some(active) = links["ActiveSoftwareImage"]["@odata.id"].as_str() {
-            resources.retain(|(path, resource)| !is_bmcs(resource) || id_of(path) == id_of(active));
+    let all_chassis = bmc.read_enclosure(client).await?;
+    let profile = bmc.profile();
+    let protocols = allowed(client, bmc.simple_update(), "TransferProtocol").await?;
+    found.obstacle = obstacle(bmc, &protocols);
+    if bmc.service["ServiceEnabled"] != false && upload::is_offered(&bmc.service) {
+        found.needs_upload = found.obstacle.take().is_some();
+    }
+    found.obstacle = profile.obstacle(&protocols).map(str::to_owned).or(found.obstacle.take());
+    let times = &bmc.simple_update()["@Redfish.OperationApplyTimeSupport"]["SupportedValues"];
+    let can_apply_at_once = found.needs_upload || texts(times).any(|time| time == "Immediate");
+    found.restarts_host_itself = profile.restarts_host_itself() && can_apply_at_once;
+    found.schedules = profile.schedules().to_vec();
+    found.can_clear_queue = profile.clear_queue(bmc.resources(), false).is_some();
+    found.clock_ahead_s = clock_ahead_s(&bmc.manager).unwrap_or(0);
+    let own_chassis = text(&bmc.system["Links"]["Chassis"][0]["@odata.id"]);
+    match failed_power_supply(client, own_chassis.as_ref().or(all_chassis.first())).await {
+        Ok(failed) => found.defect = failed,
+        Err(miss) => {
+            found.warning = Some(format!("the power supplies cannot be read: {}", miss.why))
         }
+    }
+    if found.defect.is_none() && is_critical(bmc.system) {
+        found.defect = Some("its health is critical".to_owned());
     }
     Ok(())
 }
 
-/// The newest tasks that write firmware, the newest first.
-pub async fn update_tasks(
+/// The items with their paths. A BMC needs about a second for each request, so one is tried first.
+async fn installed(
     client: &mut Client<'_>,
-    root: &Value,
+    bmc: &UpdateService<'_>,
 ) -> Result<Vec<(String, Value)>, Miss> {
-    // The root links to the task service, and the service to its collection, under one name.
-    let service = linked(client, &root["Tasks"]).await?;
-    let links = entries(client, &service["Tasks"]).await?;
-    let mut paths = Vec::from_iter(links.iter().filter_map(|link| text(&link["@odata.id"])));
-    // AMI lists its numbered tasks in no order. Of other ids only the list tells the age.
-    let number = |path: &String| path.trim_end_matches('/').rsplit('/').next()?.parse::<u64>().ok();
-    if paths.iter().all(|path| number(path).is_some()) {
-        paths.sort_by_key(number);
+    let list = bmc.service.get("FirmwareInventory").unwrap_or(&bmc.service["SoftwareInventory"]);
+    let mut listed = Vec::new();
+    if let Some(path) = list["@odata.id"].as_str()
+        && bmc.root["ProtocolFeaturesSupported"]["ExpandQuery"]["NoLinks"] == true
+    {
+        let expanded = json!({"@odata.id": format!("{path}?$expand=.")});
+        match entries(client, &expanded).await {
+            Err(miss) if miss.is_denial() => return Err(miss),
+            // The plain list below tells whether the BMC works at all.
+            entries => listed = entries.unwrap_or_default(),
+        }
     }
-    let mut tasks = Vec::new();
-    for path in paths.into_iter().rev().take(TASKS_MAX) {
-        let task = client.get_task(&path).await?;
-        tasks.extend(Task::is_update(&task).then_some((path, task)));
+    if listed.is_empty() {
+        let paths = members(client, list).await?;
+        listed = paths.into_iter().map(|path| json!({"@odata.id": path})).collect();
     }
-    Ok(tasks)
-}
-
-/// HPE and AMI tell of a running update in the update service itself.
-fn makers_task(service: &Value) -> Option<Task> {
-    let places = ["/Oem/Hpe/State", "/Oem/AMIUpdateService/UpdateInformation/UpdateStatus"];
-    let said = places.iter().find_map(|place| text(service.pointer(place)?))?;
-    let path = text(&service["@odata.id"]).unwrap_or_default();
-    // Uploading, Verifying, Writing, Updating, Downloading, Flashing.
-    said.contains("ing").then_some(Task { path, phase: Phase::Running, said, percent: None })
+    let paths =
+        Vec::from_iter(listed.iter().map(|one| text(&one["@odata.id"]).unwrap_or_default()));
+    let ids = Vec::from_iter(paths.iter().map(|path| id_of(path)));
+    let mut resources = Vec::new();
+    for (path, mut resource) in paths.iter().zip(listed) {
+        if path.is_empty() || !bmc.profile().is_worth_reading(id_of(path), &ids) {
+            continue;
+        }
+        if resource.get("Version").is_none() {
+            resource = client.get(path).await?;
+        }
+        resources.extend(resource.is_object().then_some((path.clone(), resource)));
+    }
+    Ok(resources)
 }
 
 /// Why the BMC does not fetch from a member.
-async fn obstacle(client: &mut Client<'_>, service: &Value) -> Result<Option<String>, Miss> {
-    let action = update_action(service);
-    let protocols = allowed(client, action, "TransferProtocol").await?;
-    let why = match action["target"].as_str() {
-        _ if service["ServiceEnabled"] == false => "its update service is switched off",
-        None => "it offers no updates",
-        Some(_) if protocols.is_empty() || protocols.iter().any(|one| one == "HTTP") => {
-            return Ok(None);
-        }
-        Some(_) => &format!("its BMC fetches only by {}", protocols.join(", ")),
-    };
-    Ok(Some(why.to_owned()))
-}
-
-/// The BMC's own resource. Blades also list controllers that cannot be restarted.
-pub async fn manager(client: &mut Client<'_>, system: &Value) -> Result<Value, Miss> {
-    let root = client.get(ROOT).await?;
-    let own = text(&system["Links"]["ManagedBy"][0]["@odata.id"]);
-    let mut found = Value::Null;
-    for path in own.into_iter().chain(members(client, &root["Managers"]).await?) {
-        found = client.get(&path).await?;
-        if found["Actions"]["#Manager.Reset"].is_object() {
-            break;
-        }
+fn obstacle(bmc: &UpdateService<'_>, protocols: &[String]) -> Option<String> {
+    if bmc.service["ServiceEnabled"] == false {
+        Some("its update service is switched off".to_owned())
+    } else if bmc.simple_update_path().is_none() {
+        Some("it offers no updates".to_owned())
+    } else if protocols.is_empty() || protocols.iter().any(|one| one == "HTTP") {
+        None
+    } else {
+        Some(format!("its BMC fetches only by {}", protocols.join(", ")))
     }
-    Ok(found)
 }
 
-async fn chassis(client: &mut Client<'_>, root: &Value, system: &Value) -> Result<Value, Miss> {
-    if let Some(own) = system["Links"]["Chassis"].get(0) {
-        return linked(client, own).await;
-    }
-    let list = linked(client, &root["Chassis"]).await?;
-    linked(client, &list["Members"][0]).await
+fn is_critical(part: &Value) -> bool {
+    let status = &part["Status"];
+    status["State"] != "Absent"
+        && [&status["Health"], &status["HealthRollup"]].iter().any(|word| *word == "Critical")
 }
 
-async fn defect(
+async fn failed_power_supply(
     client: &mut Client<'_>,
-    root: &Value,
-    system: &Value,
+    chassis: Option<&String>,
 ) -> Result<Option<String>, Miss> {
-    let is_critical = |part: &Value| {
-        let status = &part["Status"];
-        status["State"] != "Absent"
-            && [&status["Health"], &status["HealthRollup"]].iter().any(|word| *word == "Critical")
-    };
-    let chassis = chassis(client, root, system).await?;
+    let Some(path) = chassis else { return Ok(None) };
+    let chassis = client.get(path).await?;
     let power = linked(client, &chassis["Power"]).await?;
     let failed = power["PowerSupplies"].as_array().into_iter().flatten().position(is_critical);
-    let failed = failed.map(|at| format!("power supply {} has failed", at + 1));
-    Ok(failed.or(is_critical(system).then(|| "its health is critical".to_owned())))
+    Ok(failed.map(|at| format!("power supply {} has failed", at + 1)))
 }
 
 fn clock_ahead_s(manager: &Value) -> Option<i64> {

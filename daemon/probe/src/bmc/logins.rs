@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::cell::{DENIED, Fault, Miss, TRIED_AGAIN};
 use tiebeam_devices::order::Login;
 
 /// The pause for a login that is taken to be wrong.
@@ -11,12 +11,6 @@ pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
 /// The pauses after the first denials in a row of a login that has worked.
 const SHORT_PAUSES: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(30)];
-const DENIED: &str = "the BMC denied the login";
-
-/// Whether a failure is a denied login.
-pub fn is_denial(miss: &Miss) -> bool {
-    miss.why.starts_with(DENIED)
-}
 
 #[derive(Default)]
 struct History {
@@ -71,7 +65,7 @@ impl LoginPacer {
         let pause = history.pause();
         let way_out = match pause {
             PAUSE_AFTER_DENIAL => "credential_set ends the pause of 10 minutes".to_owned(),
-            _ => format!("it has worked, and is tried again after {} s", pause.as_secs()),
+            _ => format!("{TRIED_AGAIN} after {} s", pause.as_secs()),
         };
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
         let miss = Fault::Refused.because(format!("{DENIED}{detail}; {way_out}"));
@@ -93,7 +87,7 @@ mod tests {
     fn pauses_s(pacer: &mut LoginPacer, revision: u64) -> Vec<u64> {
         let login = Login { revision, ..Login::default() };
         let deny = |_| {
-            assert!(is_denial(&pacer.note_denied(&login, "key", "")));
+            assert!(pacer.note_denied(&login, "key", "").is_denial());
             assert!(pacer.may_try(&login, "key", PAUSE_AFTER_DENIAL).is_err());
             assert!(pacer.may_try(&login, "key", Duration::ZERO).is_ok());
             pacer.history(&login, "key").pause().as_secs()

@@ -3,8 +3,10 @@
 mod https;
 mod inventory;
 mod ipmi;
-pub mod logins;
+mod logins;
 mod redfish;
+mod service;
+mod tasks;
 pub mod tls;
 mod update;
 mod upload;
@@ -95,7 +97,7 @@ impl Conversation<'_> {
     fn may_log_in(&mut self, key: &str) -> Result<(), Miss> {
         let pause_max = match self.purpose {
             Purpose::Switch { to: Power::On, .. } => PAUSE_BEFORE_ON,
-            _ => PAUSE_AFTER_DENIAL,
+            _ => self.bmc.denial_pause_ms.map_or(PAUSE_AFTER_DENIAL, Duration::from_millis),
         };
         self.memory.logins.may_try(self.login, key, pause_max)
     }

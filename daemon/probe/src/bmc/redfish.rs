@@ -2,13 +2,16 @@
 //! from the BMC's own links, because makers name their systems as they like.
 
 use super::https::Client;
-use super::{Conversation, Purpose, Report, inventory, update};
+use super::service::UpdateService;
+use super::{Conversation, Purpose, Report, inventory, tasks, update};
 use crate::expiry;
 use serde_json::{Value, json};
 use tiebeam_devices::act::Power;
 use tiebeam_devices::cell::{self, Fault, Miss, text};
 use tiebeam_devices::entry::{Identity, Pins};
 use tiebeam_devices::firmware::inventory::id_of;
+use tiebeam_devices::firmware::makers::{self, Resources};
+use tiebeam_devices::firmware::task::Phase;
 use tiebeam_devices::order::System;
 use tiebeam_devices::select::texts;
 
@@ -51,36 +54,51 @@ async fn own_system(client: &mut Client<'_>) -> Result<Report, Miss> {
         // Many BMCs stay at the last step of the self-test, or at OSBootStarted, for good.
         let is_self_test = |step: &String| step.ends_with("Started") && step != "OSBootStarted";
         let step = text(&resource["BootProgress"]["LastState"]).filter(is_self_test);
+        let none = &Value::Null;
+        let resources = Resources {
+            root: none,
+            system: &resource,
+            service: none,
+            manager: none,
+            enclosure: none,
+        };
+        let step = step.or(makers::recognise(resources).self_test_step(&resource));
         system.starting = step.filter(|_| system.power.as_deref() != Some("off"));
     }
     if client.conversation.purpose == Purpose::Identify {
-        let task = update_task(client).await;
+        let task = Box::pin(update_task(client, &resource)).await;
         (system.has_told_tasks, system.updating) = (task.is_ok(), task.unwrap_or_default());
     }
-    let mut report = Report { systems: vec![system], ..Report::default() };
+    let mut report = Report::default();
     match client.conversation.purpose {
         Purpose::Switch { to, needed_s } => {
             report.sent = reset(client, &resource, to, needed_s).await?
         }
         Purpose::Inventory(depth) => {
-            report.firmware =
-                Some(Box::pin(inventory::read(client, (&path, &resource), depth)).await?)
+            let read = inventory::read(client, (&path, &resource), &mut system, depth);
+            report.firmware = Some(Box::pin(read).await?)
         }
         Purpose::Update(step) => {
             report.receipt = Box::pin(update::send(client, &resource, step)).await?
         }
         _ => {}
     }
-    Ok(Report { pins: Pins { system: Some(path), ..Pins::default() }, ..report })
+    let pins = Pins { system: Some(path), ..Pins::default() };
+    Ok(Report { pins, systems: vec![system], ..report })
 }
 
 /// The name of a running task that writes firmware.
-async fn update_task(client: &mut Client<'_>) -> Result<Option<String>, Miss> {
-    let root = client.get(ROOT).await?;
-    let mut tasks = inventory::update_tasks(client, &root).await?.into_iter();
-    let running =
-        tasks.find(|(_, task)| matches!(task["TaskState"].as_str(), Some("Starting" | "Running")));
-    Ok(running.map(|(path, task)| text(&task["Name"]).unwrap_or(path)))
+async fn update_task(client: &mut Client<'_>, system: &Value) -> Result<Option<String>, Miss> {
+    let bmc = UpdateService::read(client, system).await?;
+    for (task, resource) in tasks::updates(client, &bmc).await? {
+        let state = resource["TaskState"].as_str().unwrap_or_default();
+        let has_handed_over = state == "Completed" && task.phase == Phase::Running;
+        if has_handed_over || ["Starting", "Running"].contains(&state) {
+            return Ok(Some(text(&resource["Name"]).unwrap_or(task.path)));
+        }
+    }
+    let own = bmc.profile().service_task(&bmc.service);
+    Ok(own.filter(|task| task.phase == Phase::Running).map(|task| task.said))
 }
 
 /// The device's system: at the path that trust noted, or else among those that the BMC lists.

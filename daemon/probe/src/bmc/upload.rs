@@ -1,7 +1,8 @@
 //! An image as the body of a request, for BMCs that do not fetch. The file is never in memory.
 
 use super::https::{Client, Payload};
-use super::redfish::{ROOT, linked};
+use super::service::UpdateService;
+use super::update::{Request, not_offered, target_parameters};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
@@ -25,19 +26,25 @@ pub fn is_offered(service: &Value) -> bool {
 /// The address and the body of an upload.
 pub async fn prepare(
     client: &mut Client<'_>,
+    bmc: &UpdateService<'_>,
     upload: &Upload,
-) -> Result<(Option<String>, Payload), Miss> {
-    let root = client.get(ROOT).await?;
-    let service = linked(client, &root["UpdateService"]).await?;
+) -> Result<Request, Miss> {
+    let service = &bmc.service;
     let most = service["MaxImageSizeBytes"].as_u64();
     if let Some(most) = most.filter(|most| upload.file.bytes > *most) {
         return Err(Fault::Refused.because(format!("the BMC takes {most} bytes at most")));
     }
-    if !service[MULTIPART].is_string() {
+    let Some(path) = text(&service[MULTIPART]) else {
+        let path = text(&service[PLAIN]).ok_or_else(not_offered)?;
         let kind = "application/octet-stream".to_owned();
-        return Ok((text(&service[PLAIN]), payload(upload, kind, Default::default()).await?));
+        return Ok(Request::Upload(path, payload(upload, kind, Default::default()).await?));
+    };
+    let mut parameters = target_parameters(client, bmc, &upload.item, true).await?;
+    let offered = &service[format!("{MULTIPART}@Redfish.OperationApplyTimeSupport")];
+    let time = if upload.at_once { "Immediate" } else { "OnReset" };
+    if upload.at_once || texts(&offered["SupportedValues"]).any(|one| one == time) {
+        parameters["@Redfish.OperationApplyTime"] = json!(time);
     }
-    let parameters = parameters(&service, &client.get(&upload.item).await?, upload);
     // The file cannot hold a boundary that is made of the file's own hash.
     let boundary = format!("tiebeam-{:.40}", upload.file.sha256);
     let start = |name: &str, kind: &str| {
@@ -52,20 +59,7 @@ pub async fn prepare(
         + &start(&file, "application/octet-stream");
     let around = (before, format!("\r\n--{boundary}--\r\n"));
     let kind = format!("multipart/form-data; boundary={boundary}");
-    Ok((text(&service[MULTIPART]), payload(upload, kind, around).await?))
-}
-
-fn parameters(service: &Value, item: &Value, upload: &Upload) -> Value {
-    // OpenBMC takes only the manager as the target of its own image.
-    let related = text(&item["RelatedItem"][0]["@odata.id"]);
-    let related = related.filter(|path| path.contains("/Managers/") || path.ends_with("/Bios"));
-    let mut parameters = json!({"Targets": [related.unwrap_or(upload.item.clone())]});
-    let offered = &service[format!("{MULTIPART}@Redfish.OperationApplyTimeSupport")];
-    let time = if upload.at_once { "Immediate" } else { "OnReset" };
-    if upload.at_once || texts(&offered["SupportedValues"]).any(|one| one == time) {
-        parameters["@Redfish.OperationApplyTime"] = json!(time);
-    }
-    parameters
+    Ok(Request::Upload(path, payload(upload, kind, around).await?))
 }
 
 /// The member's copy of the file between two texts.

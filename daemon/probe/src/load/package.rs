@@ -42,10 +42,14 @@ fn take(
     entries: &mut Entries,
     name: &str,
     is_plain: bool,
+    stated_bytes: u64,
     reader: &mut impl Read,
 ) -> io::Result<()> {
+    if stated_bytes > FILE_BYTES_MAX {
+        return Err(io::Error::other("a file has at most 1 GiB"));
+    }
     let bytes: u64 = entries.values().flatten().map(|file| file.bytes).sum();
-    if entries.len() >= ENTRIES_MAX || bytes > UNPACKED_BYTES_MAX {
+    if entries.len() >= ENTRIES_MAX || bytes + stated_bytes > UNPACKED_BYTES_MAX {
         return Err(io::Error::other("a package has at most 1,000 files and 4 GiB"));
     }
     let name = tiebeam_devices::cell::line(name.replace('\\', "/").trim_start_matches("./"));
@@ -63,7 +67,7 @@ fn zip(reader: BufReader<std::fs::File>) -> io::Result<Entries> {
         let mut entry = archive.by_index(at)?;
         let name = String::from_utf8_lossy(entry.name_raw()).into_owned();
         if !entry.is_dir() {
-            take(&mut entries, &name, !entry.is_symlink(), &mut entry)?;
+            take(&mut entries, &name, !entry.is_symlink(), entry.size(), &mut entry)?;
         }
     }
     Ok(entries)
@@ -98,7 +102,8 @@ fn cpio(mut archive: Box<dyn Read>) -> io::Result<Entries> {
             return io::copy(&mut reader.finish()?.take(1 << 20), &mut io::sink()).and(Ok(entries));
         }
         if kind != FileType::Directory {
-            take(&mut entries, &name, kind == FileType::RegularFile, &mut reader)?;
+            let bytes = reader.entry().file_size().into();
+            take(&mut entries, &name, kind == FileType::RegularFile, bytes, &mut reader)?;
         }
         archive = reader.finish()?;
     }

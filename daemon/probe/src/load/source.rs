@@ -5,23 +5,32 @@ use crate::{credential, web};
 use reqwest::{Client, Response, Url};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
-use std::io::Write;
+use std::cell::RefCell;
+use std::io::{BufReader, Write};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 use tiebeam_devices::firmware::depot::{Load, Volume};
 use tiebeam_devices::firmware::image::File;
+use zip::ZipArchive;
 
 /// How long a signature is good; S3 allows clocks to differ by as much.
 const SIGNED: Duration = Duration::from_secs(900);
+/// Keys of one folder in a bucket.
+const KEYS_MAX: usize = 100_000;
+const PAGES_MAX: usize = 1000;
 
 /// A place with files.
 pub enum Source {
     /// `images.folder`, without links.
     Folder(PathBuf),
+    /// Has no file: stands in for a web server that is not trusted.
+    Nowhere,
     /// Names are URLs.
     Web(Client),
     /// Names are keys.
     Bucket(Client, Box<(Bucket, Option<Credentials>)>),
+    /// Names are those of a zip's members. Only what is asked for is unpacked.
+    Zip(RefCell<ZipArchive<BufReader<std::fs::File>>>),
 }
 
 impl Source {
@@ -39,11 +48,29 @@ impl Source {
                 Box::new((bucket, keys)),
             ));
         }
-        if order.from.starts_with("https://") {
-            return client(&order.from, None).map(Source::Web);
+        if order.from.contains("://") {
+            return Source::web(&order.from);
         }
         let folder = order.folder.as_ref().ok_or("the setting images.folder is not set")?;
         folder.canonicalize().map(Source::Folder).map_err(|error| format!("images.folder: {error}"))
+    }
+
+    /// The source for URLs of this one's scheme.
+    pub fn web(url: &str) -> Result<Source, String> {
+        web::client(url, None)?.build().map(Source::Web).map_err(web::failure)
+    }
+
+    /// The path of a file on this machine, at which it can be read without a copy.
+    pub fn local_path(&self, name: &str) -> Option<PathBuf> {
+        let Source::Folder(folder) = self else { return None };
+        below(folder, name).ok().filter(|path| path.is_file())
+    }
+
+    /// A zip as a source, with the names of its members; `None` if the file is no zip.
+    pub fn zip(path: &Path) -> Option<(Source, Vec<String>)> {
+        let archive = ZipArchive::new(BufReader::new(std::fs::File::open(path).ok()?)).ok()?;
+        let names = archive.file_names().flatten().map(String::from).collect();
+        Some((Source::Zip(RefCell::new(archive)), names))
     }
 
     /// Spools one file.
@@ -56,6 +83,15 @@ impl Source {
                     path.ok_or_else(|| format!("{name} is no file; end a folder with `/`"))?;
                 return Spool::copy(name, &mut std::fs::File::open(path).map_err(failed)?)
                     .map_err(failed);
+            }
+            Source::Nowhere => return Err(format!("{name} has no known checksum; use https://")),
+            Source::Zip(archive) => {
+                let mut archive = archive.borrow_mut();
+                let at = archive.index_for_name(name);
+                let at = at.or_else(|| archive.index_for_name(&name.replace('/', "\\")));
+                let at = at.ok_or_else(|| format!("the zip lacks {name}"))?;
+                let mut member = archive.by_index(at).map_err(|error| failed(error.into()))?;
+                return Spool::copy(name, &mut member).map_err(failed);
             }
             Source::Web(client) => get(client, name, name).await?,
             Source::Bucket(client, at) => {
@@ -73,7 +109,9 @@ impl Source {
     /// The names of the files directly in a folder.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, String> {
         match self {
-            Source::Web(_) => Err("a web server lists no folder; name a file".to_owned()),
+            Source::Nowhere | Source::Web(_) | Source::Zip(_) => {
+                Err("a web server lists no folder; name a file".to_owned())
+            }
             Source::Folder(folder) => {
                 let entries = below(folder, prefix)?
                     .read_dir()
@@ -83,26 +121,41 @@ impl Source {
                     .map(|one| format!("{prefix}{}", one.file_name().display()))
                     .collect())
             }
-            Source::Bucket(client, at) => {
-                let mut action = at.0.list_objects_v2(at.1.as_ref());
-                action.with_prefix(prefix);
-                action.with_delimiter("/");
-                // Servers differ in whether they encode keys that they are asked to encode.
-                action.query_mut().remove("encoding-type");
-                let answer = get(client, prefix, action.sign(SIGNED).as_str()).await?;
-                let page =
-                    ListObjectsV2::parse_response(&answer.text().await.map_err(web::failure)?);
-                let page =
-                    page.map_err(|error| format!("the bucket's list cannot be read: {error}"))?;
-                if page.next_continuation_token.is_some() {
-                    return Err(
-                        "the folder has more than 1,000 files; name a smaller one".to_owned()
-                    );
-                }
-                Ok(page.contents.into_iter().map(|object| object.key).collect())
-            }
+            Source::Bucket(client, at) => list_keys(client, &at.0, at.1.as_ref(), prefix).await,
         }
     }
+}
+
+async fn list_keys(
+    client: &Client,
+    bucket: &Bucket,
+    credentials: Option<&Credentials>,
+    prefix: &str,
+) -> Result<Vec<String>, String> {
+    let mut keys = Vec::new();
+    let mut token: Option<String> = None;
+    for _ in 0..PAGES_MAX {
+        let mut action = bucket.list_objects_v2(credentials);
+        action.with_prefix(prefix);
+        action.with_delimiter("/");
+        if let Some(token) = token.take() {
+            action.with_continuation_token(token);
+        }
+        // Servers differ in whether they encode keys that they are asked to encode.
+        action.query_mut().remove("encoding-type");
+        let answer = get(client, prefix, action.sign(SIGNED).as_str()).await?;
+        let page = ListObjectsV2::parse_response(&answer.text().await.map_err(web::failure)?);
+        let page = page.map_err(|error| format!("the bucket's list cannot be read: {error}"))?;
+        keys.extend(page.contents.into_iter().map(|object| object.key));
+        token = page.next_continuation_token;
+        if token.is_none() {
+            return Ok(keys);
+        }
+        if keys.len() > KEYS_MAX {
+            break;
+        }
+    }
+    Err("the folder has more than 100,000 files; name a smaller one".to_owned())
 }
 
 /// One answer for a missing file and a file elsewhere, so that callers learn nothing of the latter.
@@ -132,6 +185,13 @@ async fn get(client: &Client, name: &str, url: &str) -> Result<Response, String>
     let answer = client.get(url).send().await.map_err(web::failure)?;
     match answer.status() {
         reqwest::StatusCode::OK => Ok(answer),
-        status => Err(format!("{name}: the server answers {status}")),
+        status => {
+            let region = answer.headers().get("x-amz-bucket-region").and_then(|r| r.to_str().ok());
+            let is_misdirected = matches!(status.as_u16(), 301 | 400);
+            let advice = region.filter(|_| is_misdirected).map(|region| {
+                format!("; the bucket is in {region:.40}, so give the volume that `region` and its `url`")
+            });
+            Err(format!("{name}: the server answers {status}{}", advice.unwrap_or_default()))
+        }
     }
 }

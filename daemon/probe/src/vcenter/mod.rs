@@ -122,7 +122,8 @@ async fn one_host(session: &mut Session, name: &str) -> Result<(String, Host), M
     let newest = tasks.max_by_key(|task| task.first("queueTime").0).unwrap_or_default();
     match newest.first("state").0 {
         "queued" | "running" if is(&newest, "entermaintenancemode") => {
-            host.entering = Some(newest.first("obj").text())
+            host.entering = Some(newest.first("obj").text());
+            host.progress = newest.first("progress").0.parse().ok();
         }
         "error" => host.failure = Some(newest.first("localizedMessage").text()),
         _ => {}

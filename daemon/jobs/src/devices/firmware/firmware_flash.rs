@@ -36,7 +36,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(flash::run(run)),
 };
 
-fn locks(state: &State, params: &Params) -> Vec<Lock> {
+/// The device, and its whole BMC.
+pub(super) fn locks(state: &State, params: &Params) -> Vec<Lock> {
     let Ok((_, device)) = options::device(state, params) else { return Vec::new() };
     let bmc = device.target.bmc.map(|bmc| Lock::write(format!("bmcs/{}", bmc.address)));
     [act::lock(&device.target.name)].into_iter().chain(bmc).collect()

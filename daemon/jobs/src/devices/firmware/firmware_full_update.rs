@@ -8,9 +8,10 @@ use crate::world::{Bond, Part};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
 use tiebeam_core::lock::Lock;
-use tiebeam_devices::firmware::image::Component;
+use tiebeam_devices::firmware::image::{Component, images};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -97,11 +98,17 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         (if is_stopped { "not_run" } else { "declined" }, error.to_string())
     });
     let mut ends = Vec::new();
+    let images = images(&run.state().config);
+    // A catalog's package writes every port or drive that it fits, so it is sent only once.
+    let mut failed_packages = BTreeSet::new();
     for row in &rows {
         let text = format!("{}: {} of {} targets done", machine.name(), ends.len(), rows.len());
         run.progress(ends.len(), rows.len(), &text);
         let end = match &stop {
             Some((result, why)) => End::unbegun(result, why),
+            None if failed_packages.contains(&row.image) => {
+                End::unbegun("not_run", "its image has just failed on another target")
+            }
             None => {
                 machine.decided(&format!("end {}", row.target), flash(&machine, row, &bond)).await?
             }
@@ -109,6 +116,10 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         // A BMC that may still write gets nothing more, whatever it writes.
         if !end.is_well() && (row.component <= Component::Bios || end.result == "unknown") {
             stop.get_or_insert(("not_run", format!("{} did not end well", row.target)));
+        }
+        let image = row.image.as_ref().and_then(|name| images.get(name));
+        if end.result == "failed" && image.is_some_and(|image| image.catalog.is_some()) {
+            failed_packages.insert(&row.image);
         }
         bond.paid = bond.paid.or(end.permit);
         ends.push((&row.target, end));

@@ -10,7 +10,7 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::tree::merge_patch;
 use tiebeam_devices::firmware::description::normalise;
-use tiebeam_devices::firmware::image::Image;
+use tiebeam_devices::firmware::image::{Image, STRING_FIELDS};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
         params: &[
             Param::must("image", Type::Line, "a stored image"),
             Param::must("fields", Type::Dict, "{component, fits, version, order, tags, needs, …}")
-                .strings_at(&tiebeam_devices::firmware::image::STRING_FIELDS),
+                .strings_at(&STRING_FIELDS),
             Param::may("force", Type::Bool, "although a snapshot needs this version; false"),
         ],
         examples: &[r#"{"image": "r750-bios-1.15.2", "fields": {"tags": ["tested"]}}"#],
@@ -38,6 +38,7 @@ fn merged(state: &State, params: &Params) -> Result<Value, RpcError> {
     let old = state.config.value(&path(&["firmware", "images", given::text(params, "image")]));
     let mut fields = merge_patch(old, &params["fields"]);
     normalise(&mut fields);
+    stored::check_level(state, &fields)?;
     match Image::read(&fields)?.file == before.file {
         true => Ok(fields),
         false => Err(RpcError::invalid("fields", "an image keeps its `file`; load another one")),

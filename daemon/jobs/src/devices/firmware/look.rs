@@ -4,16 +4,19 @@ use crate::devices::act::machine::Machine;
 use crate::devices::{given, survey};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use tiebeam_core::declaration::Params;
-use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::cell::{Fault, Miss, TRIED_AGAIN};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item};
+use tiebeam_devices::hostlist::fold;
 use tiebeam_devices::order::{Finding, Question, Survey, System};
 use tiebeam_devices::registry::Registry;
 
 /// Devices that are looked at between two words of progress.
 const AT_ONCE: usize = 200;
+const WARNINGS_MAX: usize = 20;
 
 /// What a BMC said.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -73,7 +76,7 @@ impl Seen {
 pub fn is_lasting(miss: &Miss) -> bool {
     match miss.fault {
         // A BMC that restarts closes its port.
-        Fault::Refused => !miss.why.contains("closed"),
+        Fault::Refused => !miss.why.contains("closed") && !miss.why.contains(TRIED_AGAIN),
         fault => matches!(fault, Fault::Changed | Fault::Skipped),
     }
 }
@@ -99,6 +102,15 @@ pub async fn all(
         run.to_stop().map_or(Ok(()), Err)?;
         let findings = some.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
         seen.extend(findings.map(|finding| Seen::of(finding).map_err(|miss| miss.to_string())));
+    }
+    let mut warnings = BTreeMap::<&str, Vec<&str>>::new();
+    for (device, seen) in devices.iter().zip(&seen) {
+        if let Ok(Seen { firmware: Inventory { warning: Some(text), .. }, .. }) = seen {
+            warnings.entry(text).or_default().push(&device.target.name);
+        }
+    }
+    for (text, names) in warnings.into_iter().take(WARNINGS_MAX) {
+        run.warn(format!("{:.300}: {text}", fold(names)));
     }
     Ok(seen)
 }

@@ -60,6 +60,7 @@ pub async fn make(run: &Run) -> Result<Value, JobError> {
     }
     check_files(run, &images, &mut all).await?;
     warn(run, &devices, &seen, &all);
+    warn_of_scheduled(run, &images, &devices, &seen, &all);
     Box::pin(warn_of_users(run, &registry, (&devices, &images), &all)).await;
     rows::bounded(output(run, &all))
 }
@@ -133,7 +134,7 @@ fn choose(row: &mut Row, choice: Choice<'_>, wish: &Wish) {
             row.end("already", note.as_deref())
         }
         Some(why) => row.end("declined", Some(&why)),
-        None => row.end("ready", note.as_deref()),
+        None => row.end("ready", note.or(choice.way_back_note(image)).as_deref()),
     }
 }
 
@@ -175,6 +176,31 @@ fn warn(run: &Run, devices: &[Device], seen: &[Result<Seen, String>], all: &Rows
         if !names.is_empty() {
             run.warn(format!("{:.300}: {text}", fold(names)));
         }
+    }
+}
+
+/// Names the images that say nothing of a restart, although their BMC needs one.
+fn warn_of_scheduled(
+    run: &Run,
+    images: &Images,
+    devices: &[Device],
+    seen: &[Result<Seen, String>],
+    all: &Rows,
+) {
+    let mut names = BTreeSet::new();
+    for (device, seen) in devices.iter().zip(seen) {
+        let Ok(seen) = seen else { continue };
+        let rows = all[&device.target.name].iter().filter(|row| row.is_ready());
+        for (name, image) in rows.filter_map(|row| images.get_key_value(row.image.as_ref()?)) {
+            if !image.restarts_host() && seen.firmware.schedules.contains(&image.component) {
+                names.insert(name);
+            }
+        }
+    }
+    for name in names {
+        run.warn(format!(
+            "{name}: the BMC schedules such an image for a restart; give the image `restart: host`"
+        ));
     }
 }
 

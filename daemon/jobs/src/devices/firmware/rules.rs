@@ -18,7 +18,7 @@ use tiebeam_proto::{Outcome, RpcError};
 
 /// Why a BMC gets no image now.
 pub fn of_bmc(seen: &Seen, params: &Params) -> Option<String> {
-    seen.firmware.obstacle.clone().or(seen.firmware.unrest()).or(of_health(seen, params))
+    seen.firmware.obstacle.clone().or(seen.firmware.blocking_task()).or(of_health(seen, params))
 }
 
 /// Why a machine is too ill for an image or a restart.

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use tiebeam_devices::act::{Draining, Step};
 use tiebeam_devices::cell::Miss;
 use tiebeam_devices::check::Check;
+use tiebeam_devices::firmware::image::images;
 use tiebeam_devices::hold::{Hold, Undo};
 use tiebeam_devices::order::Question;
 use tiebeam_devices::vcenter::Host;
@@ -26,10 +27,18 @@ pub const STALL_LOOKS: u32 = 30;
 pub async fn take_out(machine: &Machine<'_>, rows: &[Row], bond: &Bond) -> Result<(), JobError> {
     let is_shared = rows.iter().any(|row| row.shared);
     let neighbours = if is_shared { machine.run.texts("neighbours") } else { Vec::new() };
-    let hold: Hold = machine.decided("hold", prepare(machine)).await?;
+    let images = images(&machine.run.state().config);
+    let stays_in_service = |row: &Row| {
+        row.image.as_ref().and_then(|name| images.get(name)).is_some_and(|image| !image.evacuates())
+    };
+    let evacuates = !rows.iter().all(stays_in_service);
+    let hold: Hold = machine.decided("hold", prepare(machine, evacuates)).await?;
     let params = json!({"device": machine.name(), "hold": hold, "neighbours": neighbours});
     let claim = Part::short("device_claim", params, bond);
     machine.decided("held", machine.run.short_part(claim)).await?;
+    if !evacuates {
+        return machine.decided("out", async { go_on(machine) }).await;
+    }
     if hold.undo.contains(&Undo::Scheduler) {
         let Answer { sent, said, .. } = drain::change(machine, "drain", Draining::Drain).await?;
         decline_if((sent != Sent::All).then(|| format!("it cannot be drained: {said}")))?;
@@ -55,7 +64,7 @@ fn go_on(machine: &Machine<'_>) -> Result<(), JobError> {
 }
 
 /// Checks the machine, and notes what this job is going to change.
-async fn prepare(machine: &Machine<'_>) -> Result<Hold, JobError> {
+async fn prepare(machine: &Machine<'_>, evacuates: bool) -> Result<Hold, JobError> {
     let (run, wait) = (machine.run, Wait::new(machine));
     let declined = |miss: Miss| JobError::Declined(miss.why);
     decline_if(rules::of_hold(&run.world().newest(), machine.name(), run.caller()))?;
@@ -69,16 +78,18 @@ async fn prepare(machine: &Machine<'_>) -> Result<Hold, JobError> {
     go_on(machine).and(majority)?;
     members::leave_office(machine).await?;
     let mut undo = BTreeSet::new();
-    if machine.device.entry.scheduler.is_some()
+    if evacuates
+        && machine.device.entry.scheduler.is_some()
         && !drain::ask(machine, 0).await.map_err(declined)?.has_reason
     {
         undo.insert(Undo::Scheduler);
     }
-    if host(machine)
-        .await?
-        .transpose()
-        .map_err(declined)?
-        .is_some_and(|host| !host.is_in_maintenance && host.entering.is_none())
+    if evacuates
+        && host(machine)
+            .await?
+            .transpose()
+            .map_err(declined)?
+            .is_some_and(|host| !host.is_in_maintenance && host.entering.is_none())
     {
         undo.insert(Undo::Vcenter);
     }
@@ -119,13 +130,18 @@ pub async fn ask_vcenter(
 }
 
 async fn until_empty(machine: &Machine<'_>, said: &str) -> Result<(), JobError> {
-    let (mut wait, mut fewest) = (Wait::new(machine), usize::MAX);
+    let mut wait = Wait::new(machine);
+    let mut fewest = usize::MAX;
+    let mut furthest = None;
     while let Some(seen) = host(machine).await? {
         let state = match seen {
             Ok(host) if host.is_in_maintenance => break,
-            Ok(Host { guests, failure, .. }) => {
-                if guests.len() < fewest {
-                    (wait, fewest) = (Wait::new(machine), guests.len());
+            Ok(Host { guests, failure, progress, .. }) => {
+                // On vSAN the task moves data after the last VM has left.
+                if guests.len() < fewest || progress > furthest {
+                    wait = Wait::new(machine);
+                    fewest = fewest.min(guests.len());
+                    furthest = furthest.max(progress);
                 }
                 let state = format!(
                     "VMs that vCenter has to move: {} ({:.200})",

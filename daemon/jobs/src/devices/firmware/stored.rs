@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::declaration::Params;
-use tiebeam_devices::firmware::image::{Image, images};
+use tiebeam_devices::firmware::image::{CATALOG_FIELDS, Image, images};
 use tiebeam_devices::registry::{entries, find};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError};
@@ -18,6 +18,15 @@ pub const PLAN_KEY: &str = "plan";
 /// The image that `image` names.
 pub fn image(state: &State, params: &Params) -> Result<Image, RpcError> {
     find(&images(&state.config), ("image", "image"), given::text(params, "image")).cloned()
+}
+
+/// Refuses fields of an image that a member of an older version could not read.
+pub fn check_level(state: &State, fields: &Value) -> Result<(), RpcError> {
+    let newer = CATALOG_FIELDS.iter().find(|pointer| fields.pointer(pointer).is_some());
+    match newer.filter(|_| state.feature_level < tiebeam_core::level::MAKERS) {
+        Some(pointer) => Err(RpcError::not_in_this_version(&pointer[1..])),
+        None => Ok(()),
+    }
 }
 
 /// All snapshots.

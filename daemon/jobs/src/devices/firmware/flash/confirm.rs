@@ -1,13 +1,14 @@
 //! The end of an update: the machine is back, and three looks agree on its version.
 
 use super::super::look::Seen;
+use super::super::service;
 use super::super::wait::Wait;
 use super::operation::Operation;
 use super::restart;
 use crate::JobError;
 use crate::devices::act::members;
 use tiebeam_devices::act::{Power, Step};
-use tiebeam_devices::firmware::inventory::Phase;
+use tiebeam_devices::firmware::task::Phase;
 use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, LAG_LOOKS, Runs};
 
 /// The version and the BMC's last words; `None` if the machine stays without power.
@@ -32,6 +33,25 @@ pub async fn confirm(operation: &Operation<'_>) -> Result<String, JobError> {
         Some((Runs::Other(what), _)) => Err(JobError::Indeterminate(what)),
         None => Err(JobError::Indeterminate("its power stays off".to_owned())),
     }
+}
+
+/// Waits until a restarted host of a vCenter is connected again, for `up_s` at most. Such a host has
+/// no login that could tell, and a machine that still boots misses the next shutdown.
+pub async fn wait_for_vcenter(operation: &Operation<'_>) -> Result<(), JobError> {
+    let machine = operation.machine;
+    if machine.device.entry.host.is_none() || !operation.was_down {
+        return Ok(());
+    }
+    let wait = operation.wait();
+    let connected = async {
+        while !wait.has_lasted_s(machine.device.entry.up_s())
+            && !matches!(service::host(machine).await?, Some(Ok(host)) if host.is_connected)
+        {
+            wait.pause(95, &format!("{}: vCenter does not reach it yet", machine.name())).await?;
+        }
+        Ok(())
+    };
+    machine.decided("connected", connected).await
 }
 
 fn should_be_on(operation: &Operation<'_>) -> bool {
@@ -70,9 +90,13 @@ fn check_member(operation: &Operation<'_>, away: Wait<'_>, why: &str) -> Result<
 async fn read(operation: &Operation<'_>, may_revive: bool) -> Result<Read, JobError> {
     let (wait, mut powered, mut away) = (operation.wait(), operation.wait(), operation.wait());
     let (mut last, mut agreeing, mut steady) = (None, 0, operation.wait());
+    // The BMC may forget the task before the version is certain.
+    let mut own = None;
     loop {
         let seen = operation.see().await?;
         let tasks = &seen.firmware.tasks;
+        own =
+            tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref()).cloned().or(own);
         let is_writing = tasks.iter().any(|task| task.phase == Phase::Running);
         // Some BMCs keep the machine off while they write.
         if !seen.has_power("off") || is_writing {
@@ -98,8 +122,7 @@ async fn read(operation: &Operation<'_>, may_revive: bool) -> Result<Read, JobEr
         agreeing += 1;
         let is_sure = matches!(runs, Runs::New(_)) || steady.has_lasted(LAG_LOOKS);
         if is_sure && agreeing >= AGREEING_LOOKS && steady.has_lasted_s(operation.image.settle_s) {
-            let own = tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref());
-            return Ok(Some((runs, own.map(|task| task.said.clone()))));
+            return Ok(Some((runs, own.map(|task| task.said))));
         }
         let apart = operation.wait();
         while !apart.has_lasted(1) {

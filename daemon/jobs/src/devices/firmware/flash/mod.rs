@@ -10,6 +10,7 @@ mod restart;
 mod write;
 
 pub use before::first_look;
+pub use operation::receipt;
 
 use super::options::{self, CALL};
 use super::stored;
@@ -73,6 +74,7 @@ async fn steps(operation: &mut Operation<'_>) -> Result<String, JobError> {
         definite => definite,
     };
     operation.may_write = false;
+    Box::pin(confirm::wait_for_vcenter(operation)).await?;
     if let Err(error) = Box::pin(restart::leave_as_found(operation)).await {
         operation.machine.run.warn(error.to_string());
     }

@@ -15,11 +15,13 @@ use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::firmware::image::{Component, Image};
 use tiebeam_devices::firmware::inventory::Depth;
-use tiebeam_devices::firmware::verdict::{DARK_LOOKS, Runs};
+use tiebeam_devices::firmware::verdict::{DARK_LOOKS, LAG_LOOKS, Runs};
 use tiebeam_devices::order::Question;
 
 /// The key of the BMC's new pin.
 const REPIN_KEY: &str = "repin";
+/// Looks between two logins to a BMC that denies them after its own update.
+const DENIAL_PAUSE_LOOKS: u64 = 2;
 
 /// One update. Every run of the job comes to the same fields, from what is recorded.
 pub struct Operation<'a> {
@@ -116,15 +118,28 @@ impl<'a> Operation<'a> {
         Some(self.machine.run.world().recorded(REPIN_KEY)?.as_str()?.to_owned())
     }
 
+    fn bmc_may_restart(&self) -> bool {
+        self.image.component == Component::Bmc && self.may_write
+    }
+
+    /// Whether the image is to be applied at once.
+    pub fn is_at_once(&self) -> bool {
+        self.machine.run.text("when") == Some("now")
+    }
+
     fn with_pin(&self, pin: Option<String>) -> Device {
         let mut device = self.machine.device.clone();
         device.target.pins.bmc = pin;
+        if let Some(bmc) = device.target.bmc.as_mut().filter(|_| self.bmc_may_restart()) {
+            bmc.denial_pause_ms = Some(DENIAL_PAUSE_LOOKS * device.entry.look_ms());
+        }
         device
     }
 
     /// The next look that the BMC answers.
     pub async fn see(&self) -> Result<Seen, JobError> {
         let (Machine { run, registry, call, device, .. }, wait) = (self.machine, self.wait());
+        let mut denied = None;
         loop {
             let pinned = self.with_pin(self.new_pin().or(device.target.pins.bmc.clone()));
             let machine = Machine::new(run, registry, call, &pinned);
@@ -136,7 +151,11 @@ impl<'a> Operation<'a> {
                 let Some(next) = self.repin().await? else { continue };
                 miss = next;
             }
-            if look::is_lasting(&miss) || wait.has_lasted(DARK_LOOKS) {
+            // A BMC that starts denies right passwords for some minutes.
+            let is_starting = miss.is_denial()
+                && self.bmc_may_restart()
+                && !denied.get_or_insert(self.wait()).has_lasted(LAG_LOOKS);
+            if look::is_lasting(&miss) && !is_starting || wait.has_lasted(DARK_LOOKS) {
                 return Err(JobError::Indeterminate(format!("nothing can be read: {miss}")));
             }
             self.pause(wait, 70, &format!("its BMC is away ({miss})")).await?;
@@ -147,8 +166,7 @@ impl<'a> Operation<'a> {
         let entry = &self.machine.device.entry;
         entry.repin.is_some()
             && entry.is.uuid.as_ref().or(entry.is.serial.as_ref()).is_some()
-            && self.image.component == Component::Bmc
-            && self.may_write
+            && self.bmc_may_restart()
             && self.new_pin().is_none()
     }
 

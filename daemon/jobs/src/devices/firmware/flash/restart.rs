@@ -8,7 +8,8 @@ use crate::devices::act::machine::{Answer, Machine, REQUEST, Sent};
 use crate::devices::act::{members, rules as acts};
 use tiebeam_devices::act::{Power, Step, Update};
 use tiebeam_devices::firmware::image::Restart;
-use tiebeam_devices::firmware::inventory::{Depth, Phase};
+use tiebeam_devices::firmware::inventory::Depth;
+use tiebeam_devices::firmware::task::Phase;
 use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, Runs};
 use tiebeam_devices::rung::Rung;
 use tiebeam_devices::sight::Sight;
@@ -38,6 +39,15 @@ async fn bring_down(operation: &mut Operation<'_>) -> Result<(), JobError> {
             "the BMC asks for a restart, and the image says `restart: none`",
         ));
     }
+    if operation.image.restart_if_staged && !operation.is_staged {
+        return Ok(());
+    }
+    if kind == Restart::Host
+        && operation.is_at_once()
+        && operation.before.seen.firmware.restarts_host_itself
+    {
+        return watch_own_restart(operation).await;
+    }
     let Some(sight) = machine.decided("restart", is_needed(operation)).await? else {
         operation.is_staged = false;
         return Ok(());
@@ -58,6 +68,30 @@ async fn bring_down(operation: &mut Operation<'_>) -> Result<(), JobError> {
         request(operation, "on", Step::Power(Power::On)).await?;
         operation.may_be_off = false;
     }
+    Ok(())
+}
+
+/// Waits until a BMC that restarts the machine by itself has taken up its task.
+async fn watch_own_restart(operation: &mut Operation<'_>) -> Result<(), JobError> {
+    let machine = operation.machine;
+    operation.may_go_down = true;
+    let has_begun = async {
+        let wait = operation.wait();
+        while operation.see().await?.firmware.tasks.iter().any(|task| task.phase == Phase::Staged) {
+            if wait.has_lasted_s(machine.device.entry.up_s()) {
+                return Ok(false);
+            }
+            operation.pause(wait, 65, "its BMC restarts it").await?;
+        }
+        Ok(true)
+    };
+    if !machine.decided("restarts-itself", has_begun).await? {
+        let why = "the image is in the BMC, which has not restarted the machine yet";
+        return Err(JobError::Indeterminate(why.to_owned()));
+    }
+    operation.was_down = true;
+    operation.is_staged = false;
+    operation.may_go_down = false;
     Ok(())
 }
 
@@ -163,7 +197,14 @@ async fn take_down(operation: &mut Operation<'_>, sight: &Sight) -> Result<bool,
         _ => {
             let boot = sight.boot.as_ref().filter(|_| step == Step::Ssh);
             (operation.may_be_off, operation.may_go_down) = (boot.is_none(), true);
-            match machine.decided("down", goes_down(operation, boot)).await? {
+            let mut is_down = machine.decided("down", goes_down(operation, boot)).await?;
+            // A system that still boots misses the request, and without a login nobody can tell.
+            if !is_down && !sight.is_up() && answer.sent == Sent::All && !has_client_error(&answer)
+            {
+                answer = request(operation, "restart-again", step.clone()).await?;
+                is_down = machine.decided("down-again", goes_down(operation, boot)).await?;
+            }
+            match is_down {
                 true => Ok(boot.is_none()),
                 false if boot.is_none() && has_client_error(&answer) => {
                     Err(refused("the restart is refused", &answer.said))

@@ -3,6 +3,7 @@
 //! fence, and is repeated only if it certainly was not taken.
 
 use super::super::files;
+use super::super::wait::Wait;
 use super::operation::{Operation, receipt};
 use crate::JobError;
 use crate::devices::act::machine::{REQUEST, Sent};
@@ -11,12 +12,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tiebeam_devices::act::{Receipt, Step, Update, Upload};
 use tiebeam_devices::firmware::depot::{Attempt, Errand, Given, Offer};
-use tiebeam_devices::firmware::inventory::{Phase, Task};
+use tiebeam_devices::firmware::image::Restart;
+use tiebeam_devices::firmware::task::{Phase, Task};
 use tiebeam_devices::firmware::verdict::{
     AGREEING_LOOKS, DARK_LOOKS, FETCH_LOOKS, Next, Runs, Written, uploaded,
 };
 
 const ATTEMPTS_MAX: u32 = 3;
+/// Answers of 503 that use no attempt. With three looks between them that is 18 minutes.
+const UNAVAILABLE_MAX: u32 = 12;
+/// The longest `Retry-After` that is waited for.
+const RETRY_AFTER_MAX_S: u64 = 600;
 /// Statuses of a BMC that may take the same request later.
 const BUSY: [u16; 3] = [409, 429, 503];
 
@@ -37,10 +43,15 @@ struct Sending {
 /// Returns once the BMC has done what it does before a restart.
 pub async fn write(operation: &mut Operation<'_>) -> Result<(), JobError> {
     let (machine, mut known) = (operation.machine, operation.before.seen.firmware.tasks.clone());
-    for nth in 1..=ATTEMPTS_MAX {
+    let mut unavailable = 0;
+    let mut retry_after_s = 0;
+    for nth in 1.. {
+        if nth > ATTEMPTS_MAX + unavailable.min(UNAVAILABLE_MAX) {
+            break;
+        }
         let attempt = Attempt { job: machine.job()?.sequence, nth };
-        let at_once = machine.run.text("when") == Some("now");
-        let (update, offer) = request(operation, attempt, at_once).await?;
+        let at_once = operation.is_at_once();
+        let (update, offer) = request(operation, attempt, retry_after_s).await?;
         // A BMC that applies an image at once restarts the machine by itself.
         let actor = operation.actor(at_once && operation.image.restarts_host());
         let answer =
@@ -51,9 +62,12 @@ pub async fn write(operation: &mut Operation<'_>) -> Result<(), JobError> {
         }
         let sending = Sending { attempt, offer, receipt: receipt(&answer), known: known.clone() };
         (operation.task, operation.may_write) = (sending.receipt.task.clone(), true);
+        unavailable += u32::from(sending.receipt.status == Some(503));
+        retry_after_s = sending.receipt.retry_after_s.unwrap_or(0).min(RETRY_AFTER_MAX_S);
         let (Watched(written, tasks), next) = sending.follow(operation).await?;
         let (Written::Refused(why) | Written::NotTaken(why) | Written::Failed(why)) = written
         else {
+            check_can_activate(operation, &tasks)?;
             operation.is_staged = tasks.iter().any(|task| task.phase == Phase::Staged);
             return Ok(());
         };
@@ -67,30 +81,57 @@ pub async fn write(operation: &mut Operation<'_>) -> Result<(), JobError> {
     Err(JobError::Failed(operation.attempts.last().cloned().unwrap_or_default()))
 }
 
+/// No restart helps an image that needs the standby power cut.
+fn check_can_activate(operation: &Operation<'_>, tasks: &[Task]) -> Result<(), JobError> {
+    let own = tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref());
+    match own.filter(|task| task.needs_ac_cycle && operation.image.restart() != Restart::Outlet) {
+        Some(task) => Err(JobError::Indeterminate(format!(
+            "the image is in the BMC, and runs only after a virtual AC cycle or a cut at the \
+             outlets; the BMC says: {}",
+            task.said
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn unclear(task: &Task) -> JobError {
+    let text = "the BMC's words do not tell how the update ended, so nothing is restarted";
+    JobError::Indeterminate(format!("{text}: {}", task.said))
+}
+
 /// The request of an attempt, and the offer that a fetch needs.
 async fn request(
     operation: &Operation<'_>,
     attempt: Attempt,
-    at_once: bool,
+    retry_after_s: u64,
 ) -> Result<(Update, Option<Offer>), JobError> {
+    let at_once = operation.is_at_once();
+    let ready = get_ready(operation, attempt, retry_after_s);
     let (machine, item) = (operation.machine, operation.before.item.path.clone());
     if operation.before.seen.firmware.needs_upload {
-        machine.decided(&format!("ready-{}", attempt.nth), get_ready(operation, attempt)).await?;
+        machine.decided(&format!("ready-{}", attempt.nth), ready).await?;
         let (name, target) = (machine.name(), &operation.before.item.target);
         machine.run.world().progress(5, &format!("{name} {target}: a member uploads the image"));
         let upload = Upload { file: operation.image.file.clone(), item, at_once, copy: None };
         return Ok((Update::Upload(upload), None));
     }
-    let offer = machine.decided(&attempt.offer_key(), offer(operation, attempt)).await?;
+    let offer = async { offer(operation, attempt, ready.await?).await };
+    let offer = machine.decided(&attempt.offer_key(), offer).await?;
     Ok((Update::Fetch { url: attempt.url(&offer), item, at_once }, Some(offer)))
 }
 
 /// Waits until the BMC is ready for a further attempt, and until the members have the file.
 /// Returns those that serve BMCs.
-async fn get_ready(operation: &Operation<'_>, attempt: Attempt) -> Result<Vec<u32>, JobError> {
+async fn get_ready(
+    operation: &Operation<'_>,
+    attempt: Attempt,
+    retry_after_s: u64,
+) -> Result<Vec<u32>, JobError> {
     let wait = operation.wait();
     while attempt.nth > 1
-        && (!wait.has_lasted(AGREEING_LOOKS) || operation.see().await?.firmware.unrest().is_some())
+        && (!wait.has_lasted(AGREEING_LOOKS)
+            || !wait.has_lasted_s(retry_after_s)
+            || operation.see().await?.firmware.unrest().is_some())
     {
         operation.pause(wait, 5, "waits for another attempt").await?;
     }
@@ -98,10 +139,13 @@ async fn get_ready(operation: &Operation<'_>, attempt: Attempt) -> Result<Vec<u3
 }
 
 /// Chooses the member that serves an attempt. Members share the devices, and take turns for one.
-async fn offer(operation: &Operation<'_>, attempt: Attempt) -> Result<Offer, JobError> {
+async fn offer(
+    operation: &Operation<'_>,
+    attempt: Attempt,
+    mut servers: Vec<u32>,
+) -> Result<Offer, JobError> {
     let (run, device, file) =
         (operation.machine.run, operation.machine.device, &operation.image.file);
-    let mut servers = get_ready(operation, attempt).await?;
     servers.retain(|node| Some(*node) != device.entry.node);
     let turn = (attempt.job + u64::from(attempt.nth)) as usize % servers.len().max(1);
     servers.rotate_left(turn);
@@ -172,28 +216,33 @@ impl Sending {
         }
     }
 
-    /// The task of this attempt: the named one, or else the best of those that are new.
-    fn own<'a>(&self, tasks: &'a [Task]) -> Option<&'a Task> {
+    /// The task of this attempt: the named one, or else the best of those that are not `known`.
+    fn own<'a>(&self, tasks: &'a [Task], known: &[Task]) -> Option<&'a Task> {
         let named = tasks.iter().find(|task| Some(&task.path) == self.receipt.task.as_ref());
-        let new = tasks.iter().filter(|task| !self.known.contains(task));
+        let new = tasks.iter().filter(|task| !known.contains(task));
         named.or(new.min_by_key(|task| task.phase == Phase::Failed))
     }
 
     async fn watch(&self, operation: &Operation<'_>, is_open: bool) -> Result<Watched, JobError> {
-        let (wait, mut quiet) = (operation.wait(), operation.wait());
+        let wait = operation.wait();
+        let mut quiet = operation.wait();
+        let mut known = self.known.clone();
         loop {
             let seen = operation.see().await?;
             let tasks = &seen.firmware.tasks;
-            if let Some(task) = tasks.iter().find(|task| task.phase == Phase::Running) {
+            if let Some(task) = tasks.iter().find(|t| t.phase == Phase::Running && !t.is_unclear) {
+                // Whatever this task shows next is news, even if it showed the same before.
+                known.retain(|old| old.path != task.path);
                 let percent = task.percent.unwrap_or(0).min(100);
-                operation
-                    .pause(wait, 10 + percent / 2, &format!("its BMC writes, {percent} %"))
-                    .await?;
+                let state = format!("its BMC writes, {percent} % ({:.120})", task.said);
+                operation.pause(wait, 10 + percent / 2, &state).await?;
                 quiet = operation.wait();
                 continue;
             }
-            if let Some(task) = self.own(tasks).filter(|task| task.phase == Phase::Failed)
-                && let Some(Runs::Other(what)) = operation.runs(&seen)
+            let own = self.own(tasks, &known);
+            let runs = operation.runs(&seen);
+            if let Some(task) = own.filter(|task| task.phase == Phase::Failed)
+                && let Some(Runs::Other(what)) = runs
             {
                 // The flash may be half written, and the machine might not survive a restart.
                 return Err(JobError::Indeterminate(format!(
@@ -202,46 +251,56 @@ impl Sending {
                 )));
             }
             let unchanged = [Runs::Old, Runs::New(operation.before.item.version.clone())];
-            let has_changed = operation.runs(&seen).is_some_and(|runs| !unchanged.contains(&runs));
-            let given = match self.offer.as_ref().filter(|_| is_open && !has_changed) {
-                Some(Offer { node, .. }) => {
-                    files::ask(operation.machine.run, *node, Errand::Count(self.attempt)).await.ok()
+            let written = if runs.is_some_and(|runs| !unchanged.contains(&runs)) {
+                Some(Written::Yes)
+            } else if let Some(task) = own.filter(|task| task.is_unclear) {
+                return Err(unclear(task));
+            } else {
+                let given = if is_open { self.given(operation).await } else { None };
+                let written = self.verdict(own, given, quiet);
+                // The service shows a new failure in the same words as an old one.
+                let failure = tasks.iter().find(|t| t.is_service_state && t.phase == Phase::Failed);
+                if let (None, Some(Written::Yes), Some(failure)) = (own, &written, failure) {
+                    return Err(unclear(failure));
                 }
-                None => None,
+                written
             };
-            let written = match (self.own(tasks), given) {
-                _ if has_changed => Written::Yes,
-                (Some(task), _) if task.phase == Phase::Failed => {
-                    Written::Failed(format!("the BMC says: {}{}", task.said, self.evidence(given)))
+            match written {
+                Some(written) => {
+                    return operation.machine.go_on().map(|()| Watched(written, tasks.clone()));
                 }
-                (Some(_), Some(Given::Whole) | None) => Written::Yes,
-                // A BMC may fetch by ranges, and need only a part of a file for several models.
-                (Some(task), Some(Given::Part)) if task.phase == Phase::Done => Written::Yes,
-                (_, Some(Given::Whole) | None) if quiet.has_lasted(DARK_LOOKS) => Written::Yes,
-                (task, _)
-                    if quiet.has_lasted(if given == Some(Given::Nothing) {
-                        FETCH_LOOKS
-                    } else {
-                        DARK_LOOKS
-                    }) =>
-                {
-                    match task {
-                        // Some BMCs fetch only at the restart.
-                        Some(task) if task.is_open() => Written::Yes,
-                        _ => Written::NotTaken(format!(
-                            "{}{}",
-                            self.receipt.said,
-                            self.evidence(given)
-                        )),
-                    }
-                }
-                _ => {
-                    operation.pause(wait, 10, "its BMC shows no task at work").await?;
-                    continue;
-                }
-            };
-            return operation.machine.go_on().and(Ok(Watched(written, tasks.clone())));
+                None => operation.pause(wait, 10, "its BMC shows no task at work").await?,
+            }
         }
+    }
+
+    /// What the serving member has given out so far.
+    async fn given(&self, operation: &Operation<'_>) -> Option<Given> {
+        let node = self.offer.as_ref()?.node;
+        files::ask(operation.machine.run, node, Errand::Count(self.attempt)).await.ok()
+    }
+
+    /// How the attempt has ended, while no task runs and the version is the old one.
+    fn verdict(
+        &self,
+        own: Option<&Task>,
+        given: Option<Given>,
+        quiet: Wait<'_>,
+    ) -> Option<Written> {
+        let patience = if given == Some(Given::Nothing) { FETCH_LOOKS } else { DARK_LOOKS };
+        Some(match (own, given) {
+            (Some(task), _) if task.phase == Phase::Failed => {
+                Written::Failed(format!("the BMC says: {}{}", task.said, self.evidence(given)))
+            }
+            (Some(_), Some(Given::Whole) | None) => Written::Yes,
+            // A BMC may fetch by ranges, and need only a part of a file for several models.
+            (Some(task), Some(Given::Part)) if task.phase == Phase::Done => Written::Yes,
+            _ if !quiet.has_lasted(patience) => return None,
+            (None, Some(Given::Whole) | None) => Written::Yes,
+            // Some BMCs fetch only at the restart.
+            (Some(task), _) if task.is_open() => Written::Yes,
+            _ => Written::NotTaken(format!("{}{}", self.receipt.said, self.evidence(given))),
+        })
     }
 
     fn evidence(&self, given: Option<Given>) -> String {

@@ -1,0 +1,184 @@
+//! One `SoftwareComponent` of Dell's `Catalog.xml`, as the fields of an image.
+
+use super::image::Component;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::tree::merge_patch;
+use tiebeam_proto::time::Time;
+
+const IDRAC_ID: &str = "25227";
+const CPLD_ID: &str = "27763";
+const PCI_KEYS: [&str; 4] = ["vendorID", "deviceID", "subVendorID", "subDeviceID"];
+/// Words of `LUCategory` and `Category`, with the codes that the latter has. The first that fits
+/// counts.
+const CATEGORIES: [(Component, &[&str]); 5] = [
+    (Component::Cpld, &["cpld", "fpga"]),
+    (Component::Backplane, &["backplane"]),
+    (Component::Psu, &["power", "psu", "ps"]),
+    (Component::Raid, &["raid", "sf"]),
+    (Component::Nic, &["network", "ethernet", "fibre", "infiniband", "ni"]),
+];
+
+/// An XML element without its namespace.
+#[derive(Clone, Debug, Default)]
+pub struct Element {
+    /// The local name.
+    pub name: String,
+    /// Values by local name.
+    pub attributes: BTreeMap<String, String>,
+    /// The character data directly in the element.
+    pub text: String,
+    /// The elements directly in the element.
+    pub children: Vec<Element>,
+}
+
+impl Element {
+    /// An attribute's value; empty if there is none.
+    pub fn attribute(&self, name: &str) -> &str {
+        self.attributes.get(name).map_or("", |value| value.trim())
+    }
+
+    /// The elements at a path such as `SupportedSystems/Brand/Model`.
+    fn all(&self, path: &str) -> Vec<&Element> {
+        path.split('/').fold(vec![self], |parents, name| {
+            let children = parents.into_iter().flat_map(|parent| &parent.children);
+            children.filter(|child| child.name == name).collect()
+        })
+    }
+
+    /// The attribute `value` of a child.
+    fn value_of(&self, child: &str) -> &str {
+        self.all(child).first().map_or("", |child| child.attribute("value"))
+    }
+}
+
+/// A package's checksum, in hex and lower case.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Checksum {
+    /// Newer catalogs have this.
+    Sha256(String),
+    /// All that older catalogs have.
+    Md5(String),
+}
+
+/// A package that an iDRAC takes.
+#[derive(Clone, Debug)]
+pub struct Package {
+    /// The name of its image.
+    pub name: String,
+    /// The file, from the catalog's folder.
+    pub path: String,
+    /// The size, if the catalog has one.
+    pub bytes: Option<u64>,
+    /// The checksums that the catalog has, the strongest first.
+    pub checksums: Vec<Checksum>,
+    /// Whether the package is for 32 bits. Many releases have a package for 64 bits, too.
+    pub is_32_bit: bool,
+    /// Whether this is a driver pack, diagnostics or the like, and no firmware.
+    pub is_tool: bool,
+    /// Without `file`.
+    pub fields: Value,
+}
+
+/// The package of a component; `None` for drivers and for packages that only Linux installs.
+pub fn package(component: &Element) -> Option<Package> {
+    let package_type = component.attribute("packageType");
+    let kind = component.value_of("ComponentType");
+    if !["LW64", "LWXP"].contains(&package_type) || !["BIOS", "FRMW", "APAC"].contains(&kind) {
+        return None;
+    }
+    Some(Package {
+        name: format!("dell-{}", component.attribute("packageID").to_lowercase()),
+        path: component.attribute("path").replace('\\', "/"),
+        bytes: component.attribute("size").parse().ok(),
+        checksums: checksums(component),
+        is_32_bit: package_type == "LWXP",
+        is_tool: kind == "APAC",
+        fields: fields(component),
+    })
+}
+
+fn checksums(component: &Element) -> Vec<Checksum> {
+    let nested = component.all("Cryptography/Hash");
+    let nested = nested.iter().map(|hash| (hash.attribute("algorithm"), hash.text.trim()));
+    let given = nested.chain([
+        (component.attribute("hashAlgorithm"), component.attribute("hash")),
+        ("MD5", component.attribute("hashMD5")),
+    ]);
+    let mut checksums: Vec<Checksum> = given
+        .filter(|(_, hex)| !hex.is_empty())
+        .filter_map(|(algorithm, hex)| match algorithm.to_uppercase().replace('-', "").as_str() {
+            "SHA256" => Some(Checksum::Sha256(hex.to_lowercase())),
+            "MD5" => Some(Checksum::Md5(hex.to_lowercase())),
+            _ => None,
+        })
+        .collect();
+    checksums.sort_by_key(|checksum| matches!(checksum, Checksum::Md5(_)));
+    checksums
+}
+
+fn fields(component: &Element) -> Value {
+    let devices = component.all("SupportedDevices/Device");
+    let ids = devices.iter().map(|device| device.attribute("componentID"));
+    let ids: BTreeSet<&str> = ids.filter(|id| !["", "0"].contains(id)).collect();
+    let kind = component_of(component, &ids);
+    let is_bmc = kind == Component::Bmc;
+    let needs_restart = component.attribute("rebootRequired").eq_ignore_ascii_case("true");
+    let has_rollback = !component.all("SupportedDevices/Device/RollbackInformation").is_empty();
+    let keeps_previous = has_rollback || !matches!(kind, Component::Cpld | Component::Other);
+    let released = Time::parse(component.attribute("dateTime"));
+    let fields = json!({
+        "component": kind,
+        "version": component.attribute("vendorVersion"),
+        "released": released.map(|time| time.to_string()),
+        "fits": fits(component, ids),
+        "restart": (!is_bmc).then_some("host"),
+        "restart_if_staged": (!is_bmc && !needs_restart).then_some(true),
+        "evacuate": is_bmc.then_some(false),
+        "bmc_keeps_previous": keeps_previous.then_some(true),
+    });
+    merge_patch(None, &fields)
+}
+
+fn fits(component: &Element, ids: BTreeSet<&str>) -> Value {
+    let models = component.all("SupportedSystems/Brand/Model");
+    let number = |model: &&Element| u32::from_str_radix(model.attribute("systemID"), 16).ok();
+    let systems = models.iter().filter_map(number).map(|id| format!("{id:04X}"));
+    // One entry may name several models: "R320/NX400".
+    let displays = models.iter().flat_map(|model| model.all("Display"));
+    let names = displays.flat_map(|display| display.text.split('/')).map(str::trim);
+    let pci = component.all("SupportedDevices/Device/PCIInfo");
+    let pci = pci.iter().filter(|info| !info.attribute("deviceID").is_empty()).map(|info| {
+        let pattern = |key| Some(info.attribute(key)).filter(|id| !id.is_empty());
+        PCI_KEYS.map(|key| pattern(key).map_or("*".to_owned(), |id| format!("{id:0>4}"))).join(":")
+    });
+    let list = |all: BTreeSet<String>| (!all.is_empty()).then_some(all);
+    json!({
+        "makers": ["Dell*"],
+        "systems": list(systems.collect()),
+        "models": list(names.filter(|name| !name.is_empty()).map(|name| format!("* {name}")).collect()),
+        "ids": list(ids.into_iter().map(str::to_owned).collect()),
+        "pci": list(pci.collect()),
+    })
+}
+
+fn component_of(component: &Element, ids: &BTreeSet<&str>) -> Component {
+    if component.value_of("ComponentType") == "BIOS" {
+        return Component::Bios;
+    }
+    if ids.contains(IDRAC_ID) {
+        return Component::Bmc;
+    }
+    if ids.contains(CPLD_ID) {
+        return Component::Cpld;
+    }
+    let mut words = String::new();
+    for category in ["LUCategory", "Category"].into_iter().flat_map(|name| component.all(name)) {
+        let displays = category.all("Display").into_iter().map(|display| display.text.as_str());
+        displays.chain([category.attribute("value")]).for_each(|text| words.extend([text, " "]));
+    }
+    let words = words.to_lowercase();
+    let has = |sign: &&str| words.split(|c: char| !c.is_alphanumeric()).any(|word| word == *sign);
+    let found = CATEGORIES.iter().find(|(_, signs)| signs.iter().any(has));
+    found.map_or(Component::Other, |(component, _)| *component)
+}

@@ -1,0 +1,169 @@
+//! An image's field `fits`: for which items of which machines the image is.
+
+use super::image::is_matched;
+use super::inventory::Item;
+use crate::entry::Identity;
+use crate::order::System;
+use serde::Deserialize;
+
+/// Lists of patterns. `daemon/docs/firmware.md` has the rules.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Fits {
+    classes: Vec<String>,
+    ids: Vec<String>,
+    makers: Vec<String>,
+    models: Vec<String>,
+    pci: Vec<String>,
+    systems: Vec<String>,
+    targets: Vec<String>,
+}
+
+/// The rule that leaves an image out. A later one is nearer to fitting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(missing_docs, reason = "each is a list of `fits`")]
+pub enum Misfit {
+    Target,
+    Maker,
+    Id,
+    Model,
+}
+
+/// Whether a fact is outside a list that is not empty.
+fn lacks(patterns: &[String], fact: Option<&String>) -> bool {
+    !patterns.is_empty() && !is_matched(patterns, fact.map_or("", String::as_str))
+}
+
+fn meet(patterns: &[String], texts: &[String]) -> bool {
+    texts.iter().any(|text| is_matched(patterns, text))
+}
+
+impl Fits {
+    /// Whether the lists are enough to tell machines apart.
+    pub fn is_specific(&self) -> bool {
+        let names_machines = !self.makers.is_empty() || !self.models.is_empty();
+        !self.ids.is_empty() || !self.pci.is_empty() || names_machines && !self.targets.is_empty()
+    }
+
+    /// Why the image is not for this item of this machine.
+    pub fn misfit(&self, system: &System, item: &Item) -> Option<Misfit> {
+        match self.by_id(item) {
+            Some(true) if self.targets.is_empty() || item.is_named_by(&self.targets) => {
+                let needs_model = system.models_share_ids || !self.systems.is_empty();
+                (needs_model && !self.has_model_of(system)).then_some(Misfit::Model)
+            }
+            _ if !item.is_named_by(&self.targets) => Some(Misfit::Target),
+            Some(_) => Some(Misfit::Id),
+            None if self.makers.is_empty() && self.models.is_empty() => Some(Misfit::Id),
+            None => {
+                let by_alias = system.alias.as_ref().map(|alias| self.by_name(alias));
+                self.by_name(&system.is).filter(|_| by_alias != Some(None))
+            }
+        }
+    }
+
+    /// Whether an id or the PCI ids fit; `None` if image and item have no kind of id in common.
+    fn by_id(&self, item: &Item) -> Option<bool> {
+        let is_of_class = item.class.is_none() || !lacks(&self.classes, item.class.as_ref());
+        let has_ids = item.ids().next().is_some() && self.ids.iter().any(|id| id != "0");
+        let by_id = has_ids.then(|| is_of_class && item.ids().any(|id| is_matched(&self.ids, id)));
+        let pci = item.pci.as_ref().filter(|_| !self.pci.is_empty());
+        by_id.max(pci.map(|pci| is_matched(&self.pci, pci)))
+    }
+
+    fn by_name(&self, is: &Identity) -> Option<Misfit> {
+        if lacks(&self.makers, is.maker.as_ref()) {
+            return Some(Misfit::Maker);
+        }
+        lacks(&self.models, is.model.as_ref()).then_some(Misfit::Model)
+    }
+
+    /// Whether the machine is of a model that the image names. The maker's number is the best sign.
+    pub fn has_model_of(&self, system: &System) -> bool {
+        match &system.system_id {
+            Some(id) if !self.systems.is_empty() => is_matched(&self.systems, id),
+            _ => !lacks(&self.models, system.is.model.as_ref()),
+        }
+    }
+
+    /// Whether one of these patterns, such as `R750` or `PowerEdge R7*`, names a model of the image.
+    pub fn has_model_like(&self, patterns: &[String]) -> bool {
+        let last_word = |text: &String| text.rsplit(' ').next().unwrap_or_default().to_owned();
+        let words = |texts: &[String]| Vec::from_iter(texts.iter().map(last_word));
+        meet(&words(patterns), &words(&self.models))
+    }
+
+    /// A misfit in words.
+    pub fn explain(&self, misfit: Misfit, is: &Identity, item: &Item) -> String {
+        let (rule, wanted, found) = match misfit {
+            Misfit::Target => ("target", &self.targets, Some(&item.target)),
+            Misfit::Maker => ("maker", &self.makers, is.maker.as_ref()),
+            Misfit::Id => ("software id", &self.ids, item.ids().next()),
+            Misfit::Model => ("model", &self.models, is.model.as_ref()),
+        };
+        format!(
+            "is for the {rule} {:.200}, not {}",
+            wanted.join(" or "),
+            found.map_or("none", |f| f)
+        )
+    }
+
+    /// Whether each names models, and none of the other's.
+    pub fn is_for_other_models(&self, other: &Fits) -> bool {
+        let (own, theirs) = (&self.models, &other.models);
+        !own.is_empty() && !theirs.is_empty() && !meet(own, theirs) && !meet(theirs, own)
+    }
+
+    /// Whether both are for the same things.
+    pub fn overlaps(&self, other: &Fits) -> bool {
+        (self.targets == other.targets || meet(&self.targets, &other.targets))
+            && (meet(&self.models, &other.models) || meet(&self.ids, &other.ids))
+            && !self.is_for_other_models(other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn an_image_fits_by_id_and_where_ids_are_shared_by_model_too() {
+        let r750 = json!({"maker": "Dell Inc.", "model": "PowerEdge R750", "system_id": "090E",
+                          "models_share_ids": true});
+        let blade = json!({"maker": "HPE", "model": "EX425",
+                           "alias": {"maker": "cray", "model": "WNC"}});
+        let bios = json!({"target": "BIOS", "software_id": "159"});
+        let port = json!({"target": "NIC", "software_id": "0", "pci": "15B3:A2D6:15B3:0128"});
+        let rom = json!({"target": "ROM", "other_ids": ["g1"], "class": "rom"});
+        for (fits, system, item, misfit) in [
+            (json!({"ids": ["159"]}), &r750, &bios, None),
+            (json!({"ids": ["159"], "models": ["* R640"]}), &r750, &bios, Some(Misfit::Model)),
+            (json!({"ids": ["159"], "models": ["* R640"]}), &blade, &bios, None),
+            (json!({"ids": ["159"], "systems": ["090e"], "models": ["x"]}), &r750, &bios, None),
+            (
+                json!({"ids": ["159"], "systems": ["0716"], "models": ["x"]}),
+                &blade,
+                &bios,
+                Some(Misfit::Model),
+            ),
+            (json!({"ids": ["0"]}), &r750, &port, Some(Misfit::Target)),
+            (json!({"ids": ["1"], "makers": ["Dell*"], "targets": ["NIC"]}), &r750, &port, None),
+            (json!({"ids": ["1"], "pci": ["15b3:a2d6:*:*"]}), &r750, &port, None),
+            (json!({"pci": ["15B3:1015:*:*"]}), &r750, &port, Some(Misfit::Target)),
+            (json!({"ids": ["g1"], "classes": ["rom"]}), &blade, &rom, None),
+            (json!({"ids": ["g1"], "classes": ["cpld"]}), &blade, &rom, Some(Misfit::Target)),
+            (
+                json!({"makers": ["cray*"], "models": ["WNC"], "targets": ["ROM"]}),
+                &blade,
+                &rom,
+                None,
+            ),
+        ] {
+            let read: Fits = from_value(fits.clone()).unwrap();
+            let found = read
+                .misfit(&from_value(system.clone()).unwrap(), &from_value(item.clone()).unwrap());
+            assert_eq!(found, misfit, "{fits}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Dell's iDRAC 8, 9 and 10, as Dell's iDRAC-Redfish-Scripting and its Ansible modules use them.
+
+use super::{Profile, Resources, Transfer};
+use crate::cell::text;
+use crate::firmware::image::Component;
+use crate::firmware::inventory::Item;
+use crate::firmware::task::{Phase, Task};
+use crate::order::System;
+use serde_json::{Value, json};
+
+const PCI_KEYS: [&str; 4] = ["VendorID", "DeviceID", "SubVendorID", "SubDeviceID"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Idrac {
+    V8,
+    V9,
+    V10,
+}
+
+pub fn recognise(resources: Resources<'_>) -> Option<&'static dyn Profile> {
+    if !resources.is_made_by("Dell") && !resources.manufacturer_begins("Dell") {
+        return None;
+    }
+    // The manager's model begins with the server's generation: "15G Monolithic".
+    let model = resources.manager["Model"].as_str().unwrap_or_default();
+    Some(match model.split_once('G').and_then(|(number, _)| number.parse::<u8>().ok()) {
+        Some(..=13) => &Idrac::V8,
+        Some(17..) => &Idrac::V10,
+        _ => &Idrac::V9,
+    })
+}
+
+/// Kind and rest of an item's id, such as `Installed-159-1.8.2__BIOS.Setup.1-1`.
+fn split_id(id: &str) -> (&str, &str) {
+    id.split_once('-').unwrap_or(("", id))
+}
+
+impl Profile for Idrac {
+    fn name(&self) -> &'static str {
+        match self {
+            Idrac::V8 => "Dell iDRAC 8",
+            Idrac::V9 => "Dell iDRAC 9",
+            Idrac::V10 => "Dell iDRAC 10",
+        }
+    }
+
+    fn describe_system(&self, resources: Resources<'_>, system: &mut System) {
+        let id = resources.system["Oem"]["Dell"]["DellSystem"]["SystemID"].as_u64();
+        system.system_id = id.map(|id| format!("{id:04X}"));
+        // The BIOS of nearly every PowerEdge has the id 159.
+        system.models_share_ids = true;
+    }
+
+    /// `Current-` repeats what runs, and `Previous-` and `Available-` do not run.
+    fn is_worth_reading(&self, id: &str, all: &[&str]) -> bool {
+        match split_id(id) {
+            ("Previous" | "Available", _) => false,
+            ("Current", rest) => !all.iter().any(|other| split_id(other) == ("Installed", rest)),
+            _ => true,
+        }
+    }
+
+    fn describe_item(&self, resource: &Value, item: &mut Item) {
+        let own = &resource["Oem"]["Dell"]["DellSoftwareInventory"];
+        let ids: Option<Vec<String>> = PCI_KEYS.iter().map(|key| text(&own[key])).collect();
+        item.pci = ids.map(|ids| ids.join(":"));
+        let (kind, rest) = split_id(&item.id);
+        if !["Installed", "Current"].contains(&kind) {
+            return;
+        }
+        item.is_repeated = kind == "Current";
+        item.target = match rest.split_once("__") {
+            Some((_, place)) => place.to_owned(),
+            // Some names go on with the version: "Dell OS Driver Pack, 21.03.10, A00".
+            None => match item.name.split_once(',') {
+                Some((name, details)) if details.contains(&item.version) => name.to_owned(),
+                _ if item.name.is_empty() => item.id.clone(),
+                _ => item.name.clone(),
+            },
+        };
+    }
+
+    fn obstacle(&self, protocols: &[String]) -> Option<&'static str> {
+        (*self == Idrac::V8 && protocols.is_empty()).then_some(
+            "this iDRAC 8 does not fetch images; update it by other means to a version that lists \
+             the protocol HTTP",
+        )
+    }
+
+    /// A package names its targets itself.
+    fn target_parameters(&self, transfer: Transfer<'_>) -> Result<Value, String> {
+        Ok(if transfer.is_upload { json!({"Targets": [], "Oem": {}}) } else { json!({}) })
+    }
+
+    fn restarts_host_itself(&self) -> bool {
+        true
+    }
+
+    fn schedules(&self) -> &'static [Component] {
+        &[Component::Psu]
+    }
+
+    /// Most failures have the status Warning, so only Dell's own state tells them from a success.
+    fn task(&self, path: &str, resource: &Value) -> Option<Task> {
+        let mut task = Task::of(path, resource)?;
+        let own = &resource["Oem"]["Dell"];
+        if let Some(message) = text(&own["Message"]).filter(|message| !task.said.contains(message))
+        {
+            task.said = format!("{}: {message}", task.said);
+        }
+        let words = format!("{} {}", task.said, Task::message_id(resource)).to_lowercase();
+        let has = |signs: &[&str]| signs.iter().any(|sign| words.contains(sign));
+        let state = own["JobState"].as_str().or(resource["JobState"].as_str()).unwrap_or_default();
+        let is_waiting = state == "UserIntervention" || resource["TaskState"] == "UserIntervention";
+        match state {
+            "Failed" | "RebootFailed" | "CompletedWithErrors" => task.set(Phase::Failed),
+            _ if has(&["sup0545"]) || is_waiting && has(&["virtual", "ac cycle"]) => {
+                task.set(Phase::Staged);
+                task.needs_ac_cycle = true;
+            }
+            _ if is_waiting && has(&["reboot", "restart"]) => task.set(Phase::Staged),
+            _ if is_waiting => task.is_unclear = true,
+            "Completed" if resource["TaskStatus"] != "Critical" && !has(&["fail", "unable"]) => {
+                task.set(Phase::Done);
+            }
+            "Scheduled" => task.set(Phase::Staged),
+            _ if task.is_open() && has(&[".pr35", " pr35", "sup0200"]) => task.set(Phase::Staged),
+            _ => {}
+        }
+        Some(task)
+    }
+
+    fn job_lists(&self, resources: Resources<'_>) -> Vec<String> {
+        let service = text(&resources.root["JobService"]["@odata.id"]);
+        let manager = resources.manager_path();
+        let below = |base: &Option<String>, name: &str| {
+            base.as_ref().map(|base| format!("{}/{name}", base.trim_end_matches('/')))
+        };
+        let lists =
+            [below(&service, "Jobs"), below(&manager, "Oem/Dell/Jobs"), below(&manager, "Jobs")];
+        lists.into_iter().flatten().collect()
+    }
+
+    /// iDRAC 8 clears its queue only by WS-Management.
+    fn clear_queue(&self, resources: Resources<'_>, force: bool) -> Option<(String, Value)> {
+        let manager = resources.manager_path().filter(|_| *self != Idrac::V8)?;
+        let action = "Oem/Dell/DellJobService/Actions/DellJobService.DeleteJobQueue";
+        let jobs = if force { "JID_CLEARALL_FORCE" } else { "JID_CLEARALL" };
+        Some((format!("{}/{action}", manager.trim_end_matches('/')), json!({"JobID": jobs})))
+    }
+}

@@ -1,0 +1,27 @@
+//! Lenovo's XClarity Controller, as its REST API guide and python-redfish-lenovo use it.
+
+use super::{Profile, Resources, Transfer};
+use serde_json::{Value, json};
+
+struct Xcc;
+
+pub fn recognise(resources: Resources<'_>) -> Option<&'static dyn Profile> {
+    resources.is_made_by("Lenovo").then_some(&Xcc)
+}
+
+impl Profile for Xcc {
+    fn name(&self) -> &'static str {
+        "Lenovo XCC"
+    }
+
+    /// The controller finds the target in the file, and writes its primary bank unless told.
+    fn target_parameters(&self, transfer: Transfer<'_>) -> Result<Value, String> {
+        Ok(if transfer.item_path.trim_end_matches('/').ends_with("/BMC-Backup") {
+            json!({"Targets": [transfer.item_path]})
+        } else if transfer.is_upload {
+            json!({"Targets": []})
+        } else {
+            json!({})
+        })
+    }
+}

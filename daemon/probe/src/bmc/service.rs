@@ -1,0 +1,70 @@
+//! A BMC's update service with the resources around it, and the maker's profile that fits them.
+
+use super::https::Client;
+use super::redfish::{ROOT, linked, members};
+use serde_json::Value;
+use tiebeam_devices::cell::{Miss, text};
+use tiebeam_devices::firmware::inventory::id_of;
+use tiebeam_devices::firmware::makers::{self, Profile, Resources};
+
+/// What has been read of a BMC. `manager` and `enclosure` are null until they are asked for.
+pub struct UpdateService<'a> {
+    pub root: Value,
+    pub system: &'a Value,
+    pub service: Value,
+    pub manager: Value,
+    enclosure: Value,
+}
+
+impl<'a> UpdateService<'a> {
+    pub async fn read(client: &mut Client<'_>, system: &'a Value) -> Result<Self, Miss> {
+        let root = client.get(ROOT).await?;
+        let service = linked(client, &root["UpdateService"]).await?;
+        Ok(UpdateService { root, system, service, manager: Value::Null, enclosure: Value::Null })
+    }
+
+    /// Reads the BMC's own resource. Blades also list controllers that cannot be restarted.
+    pub async fn read_manager(&mut self, client: &mut Client<'_>) -> Result<(), Miss> {
+        let can_restart = |manager: &Value| manager["Actions"]["#Manager.Reset"].is_object();
+        if self.manager.is_null() {
+            self.manager = linked(client, &self.system["Links"]["ManagedBy"][0]).await?;
+        }
+        if !can_restart(&self.manager) {
+            for path in members(client, &self.root["Managers"]).await? {
+                self.manager = client.get(&path).await?;
+                if can_restart(&self.manager) {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the chassis with the id `Enclosure`, and returns the paths of all chassis.
+    pub async fn read_enclosure(&mut self, client: &mut Client<'_>) -> Result<Vec<String>, Miss> {
+        let paths = members(client, &self.root["Chassis"]).await?;
+        if let Some(path) = paths.iter().find(|path| id_of(path) == "Enclosure") {
+            self.enclosure = client.get(path).await?;
+        }
+        Ok(paths)
+    }
+
+    pub fn resources(&self) -> Resources<'_> {
+        let UpdateService { root, system, service, manager, enclosure } = self;
+        Resources { root, system, service, manager, enclosure }
+    }
+
+    pub fn profile(&self) -> &'static dyn Profile {
+        makers::recognise(self.resources())
+    }
+
+    /// The action that makes the BMC fetch an image.
+    pub fn simple_update(&self) -> &Value {
+        &self.service["Actions"]["#UpdateService.SimpleUpdate"]
+    }
+
+    /// The path of that action.
+    pub fn simple_update_path(&self) -> Option<String> {
+        text(&self.simple_update()["target"])
+    }
+}
