@@ -84,7 +84,7 @@ fn of_maps(text: &str, lines: &[&str]) -> Option<Found> {
         Ok(Some(Node { content: Content::Map(all), .. }))
             if clustershell::is_yaml_of_groups(&all) =>
         {
-            Some(Found::Likely(Format::ClusterShell))
+            Some(Found::Certain(Format::ClusterShell))
         }
         Ok(Some(Node { content: Content::Map(_), .. })) => Some(Found::Likely(Format::Yaml)),
         // A table's title may have a colon, too.

@@ -1,5 +1,5 @@
-//! A device's own fields: which of them are strings, how two sets are merged, and the format `yaml`,
-//! which spells them out.
+//! A device's own fields: which of them are strings, how two sets are merged, and the format
+//! `yaml`, which spells them out.
 
 use crate::builder::{Builder, Step};
 use serde_json::{Value, json};

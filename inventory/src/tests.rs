@@ -9,7 +9,8 @@ const HOSTS: &str = "127.0.0.1 localhost\nfe00::0 ipv6-localnet\nff02::1 ipv6-al
 const CSV: &str = "Room 3: all machines;;;\r\n\r\nHost Name;IP;iDRAC IP;Rack No;Groups\r\n\
                    n1;10.0.0.1/24;10.1.0.1;010;\"gpu; big\"\r\n;;;;\r\nn2 ;10.0.0.2\r\n";
 const INI: &str = "n0\n[gpu]\nn[01:03:2] rack=010\n[big:children]\ngpu\n[gpu:vars]\nrow='b'\n\
-                   [big:vars]\nrow=a\nrack=1\nansible_user=ops\n[old]\nx:2222 ansible_host=10.0.0.9";
+                   [big:vars]\nrow=a\nrack=1\nansible_user=ops\n\
+                   [old]\nx:2222 ansible_host=10.0.0.9";
 const ANSIBLE_YAML: &str = "all:\n  vars: {row: a}\n  children:\n    gpu:\n      hosts:\n        \
                             n[a:b]: {bios: 2.10}\n      vars: {row: b}\n";
 const SLURM: &str = "ClusterName=lab\nnodename=DEFAULT Features=ib\nNodeName=n[1-2] \\\n  \

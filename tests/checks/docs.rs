@@ -221,6 +221,7 @@ fn limits() -> BTreeMap<&'static str, String> {
         ("WAIT_SECONDS", format!("{longest}, {default}")),
         ("REQUEST_ID_CHARS_MAX", limits::REQUEST_ID_CHARS_MAX.to_string()),
         ("REASON_BYTES_MAX", bytes(limits::REASON_BYTES_MAX)),
+        ("HOLD_WHY_BYTES_MAX", bytes(limits::HOLD_WHY_BYTES_MAX)),
         ("HEADER_BYTES_MAX", bytes(limits::HEADER_BYTES_MAX)),
         ("REQUEST_IDS_MAX", limits::REQUEST_IDS_MAX.to_string()),
         ("REQUEST_ID_AGE_US", format!("{} h", limits::REQUEST_ID_AGE_US / 3_600_000_000)),

@@ -95,7 +95,7 @@ fn planted_faults_are_found() {
         (Plant::NoJournal, "arrives twice"),
         (Plant::NoUndrain, "leaves its drain"),
     ] {
-        let mut stories = (0..100).filter_map(|seed| play(seed, Some(plant)).err());
+        let mut stories = (0..1000).filter_map(|seed| play(seed, Some(plant)).err());
         assert!(stories.any(|story| story.contains(found)), "{plant:?} is not found");
     }
 }

@@ -1,4 +1,4 @@
-//! The meaning of Slurm's words for a node's state and reason. The words are those of `sinfo -o %T`.
+//! The meaning of Slurm's words for a node's state and reason, as `sinfo -o %T` prints them.
 
 use crate::act::{DRAIN_MARK, NOT_RESPONDING};
 

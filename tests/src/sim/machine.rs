@@ -129,7 +129,7 @@ impl Simulation {
     /// A machine's monotonic clock.
     pub(super) fn clock_us(&self, at: usize) -> u64 {
         let drift = self.machines[at].drift_ppm;
-        (self.now_us as i64 + self.now_us as i64 / 1_000_000 * drift) as u64
+        (self.now_us as i64 + self.now_us as i64 * drift / 1_000_000) as u64
     }
 
     /// A machine's wall clock.

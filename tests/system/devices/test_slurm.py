@@ -227,7 +227,10 @@ def test_while_the_controller_is_silent_only_a_login_clears_a_node(cluster, batc
         jobs = [cluster.start("device_power", devices=node, to="off") for node in hosts]
         outcomes = [cluster.result(job).name for job in jobs]
     # Drains share recent responses of Slurm, so the next test must not find this silence.
-    assert status(cluster, "running", "slurm")["slurm"] == "allocated"
+    assert (
+        "Slurm has jobs there"
+        in cluster.exec("device_power", devices="running", to="off").description
+    )
     assert outcomes == ["OK", "DECLINED"]
     assert [host.resets for host in hosts.values()] == [["ForceOff"], []]
 

@@ -112,7 +112,8 @@ class Rack:
     def clear(self):
         """Removes all devices and images, and returns whether that has worked."""
         page = self.client.call("job_history", [{"limit": 1}], idempotent=True)
-        live = [record["job"] for record in page["records"] if not record.get("outcome")]
+        jobs = [record for record in page["records"] if "job" in record]
+        live = [record["job"] for record in jobs if not record.get("outcome")]
         for bmc in self.bmcs:
             bmc.open_gates()
         names = [bmc.name for bmc in self.bmcs]

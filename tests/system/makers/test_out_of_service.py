@@ -33,8 +33,13 @@ def test_the_next_image_waits_until_vcenter_has_the_host_again(rack, vcenter, es
     starting.wait()
     vcenter.host(bmc.name, connected=False)
     starting.open()
-    goal = bmc.count["looks"] + 15
-    wait_for("more looks", lambda: bmc.count["looks"] >= goal or len(bmc.posts) > 1)
+    flash = rack.cluster.client.call("job_history", [{"name": "firmware_flash", "limit": 1}])
+
+    def waits_for_vcenter():
+        info = rack.cluster.client.call("job_info", [flash["records"][0]["job"]])
+        return "vCenter does not reach it yet" in str(info.get("progress"))
+
+    wait_for("the wait for vCenter", lambda: waits_for_vcenter() or len(bmc.posts) > 1)
     assert len(bmc.posts) == 1
     vcenter.host(bmc.name, connected=True)
     assert set(column(rack.cluster.result(job).check(), bmc).values()) == {"updated"}

@@ -147,6 +147,7 @@ fn fits(component: &Element, ids: BTreeSet<&str>) -> Value {
     // One entry may name several models: "R320/NX400".
     let displays = models.iter().flat_map(|model| model.all("Display"));
     let names = displays.flat_map(|display| display.text.split('/')).map(str::trim);
+    let names = names.filter(|name| !name.is_empty()).map(|name| format!("* {name}"));
     let pci = component.all("SupportedDevices/Device/PCIInfo");
     let pci = pci.iter().filter(|info| !info.attribute("deviceID").is_empty()).map(|info| {
         let pattern = |key| Some(info.attribute(key)).filter(|id| !id.is_empty());
@@ -156,7 +157,7 @@ fn fits(component: &Element, ids: BTreeSet<&str>) -> Value {
     json!({
         "makers": ["Dell*"],
         "systems": list(systems.collect()),
-        "models": list(names.filter(|name| !name.is_empty()).map(|name| format!("* {name}")).collect()),
+        "models": list(names.collect()),
         "ids": list(ids.into_iter().map(str::to_owned).collect()),
         "pci": list(pci.collect()),
     })

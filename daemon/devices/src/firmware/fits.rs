@@ -86,7 +86,7 @@ impl Fits {
         }
     }
 
-    /// Whether one of these patterns, such as `R750` or `PowerEdge R7*`, names a model of the image.
+    /// Whether a pattern, such as `R750` or `PowerEdge R7*`, names a model of the image.
     pub fn has_model_like(&self, patterns: &[String]) -> bool {
         let last_word = |text: &String| text.rsplit(' ').next().unwrap_or_default().to_owned();
         let words = |texts: &[String]| Vec::from_iter(texts.iter().map(last_word));

@@ -100,11 +100,12 @@ fn payload(all: &Value, device: &Value) -> Result<Payload, String> {
     let oldest = oldest.filter(|version| super::version::Order::of(version).is_some());
     let wait_s =
         images.iter().filter_map(|image| get(image, "DelayAfterInstallSec").as_u64()).max();
+    let class = get(all, "DeviceClass").as_str().filter(|class| !class.is_empty());
     let fields = json!({
         "component": component,
         "version": get(device, "Version"),
         "compare": "number",
-        "fits": {"classes": get(all, "DeviceClass").as_str().filter(|c| !c.is_empty()).map(|c| [c])},
+        "fits": {"classes": class.map(|class| [class])},
         "needs": {"from": oldest, "power": any("SysPowerOn").then_some(["on"])},
         "restart": restart,
         "wait_s": wait_s.filter(|seconds| *seconds > 0),

@@ -2,7 +2,7 @@
 
 use super::image::{Component, is_matched};
 use super::makers::Profile;
-use super::task::Task;
+use super::update_task::Task;
 use crate::cell::text;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

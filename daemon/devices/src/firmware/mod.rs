@@ -13,6 +13,6 @@ pub mod fwpkg;
 pub mod image;
 pub mod inventory;
 pub mod makers;
-pub mod task;
+pub mod update_task;
 pub mod verdict;
 pub mod version;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tiebeam_devices::cell::{Miss, text};
 use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item, id_of};
-use tiebeam_devices::firmware::task::Phase;
+use tiebeam_devices::firmware::update_task::Phase;
 use tiebeam_devices::order::System;
 use tiebeam_devices::select::texts;
 use tiebeam_proto::time::Time;

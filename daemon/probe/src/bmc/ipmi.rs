@@ -107,7 +107,9 @@ async fn read_power(conversation: &mut Conversation<'_>) -> Result<(u8, Power), 
             conversation.memory.logins.note_accepted(conversation.login, "");
             return Ok((cipher, power));
         }
-        if LoginFailure::of(&ended.errors) != Some(LoginFailure::Suite) {
+        // ipmitool repeats a suite that the BMC ignores for longer than its time limit.
+        let is_ignored = ended.is_late.then_some(LoginFailure::Suite);
+        if LoginFailure::of(&ended.errors).or(is_ignored) != Some(LoginFailure::Suite) {
             break;
         }
     }

@@ -1,6 +1,7 @@
-//! Paces the logins to one BMC. BMCs lock accounts after a few wrong passwords, but some also deny a
-//! right one now and then, above all after their own restart.
+//! Paces the logins to one BMC. BMCs lock accounts after a few wrong passwords, but some also deny
+//! a right one now and then, above all after their own restart.
 
+use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tiebeam_devices::cell::{DENIED, Fault, Miss, TRIED_AGAIN};
@@ -11,6 +12,12 @@ pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
 /// The pauses after the first denials in a row of a login that has worked.
 const SHORT_PAUSES: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(30)];
+
+type Fingerprint = [u8; 32];
+
+fn fingerprint(login: &Login, key: &str) -> Fingerprint {
+    Sha256::digest([&login.user, &login.secret, key].join("\0")).into()
+}
 
 #[derive(Default)]
 struct History {
@@ -30,6 +37,8 @@ impl History {
 #[derive(Default)]
 pub struct LoginPacer {
     histories: BTreeMap<(u64, String), History>,
+    /// The last accepted login. A credential that is stored again unchanged has a new revision.
+    accepted: Option<Fingerprint>,
     /// Whether the first login that this process tries is known to have worked before.
     pub is_first_proven: bool,
     /// The pause after which the last denied login is worth one more try in the same conversation.
@@ -38,7 +47,8 @@ pub struct LoginPacer {
 
 impl LoginPacer {
     fn history(&mut self, login: &Login, key: &str) -> &mut History {
-        let has_worked = self.is_first_proven && self.histories.is_empty();
+        let has_worked = self.is_first_proven && self.histories.is_empty()
+            || self.accepted == Some(fingerprint(login, key));
         let new = || History { has_worked, ..History::default() };
         self.histories.entry((login.revision, key.to_owned())).or_insert_with(new)
     }
@@ -56,6 +66,7 @@ impl LoginPacer {
 
     pub fn note_accepted(&mut self, login: &Login, key: &str) {
         *self.history(login, key) = History { has_worked: true, ..History::default() };
+        self.accepted = Some(fingerprint(login, key));
     }
 
     /// Begins a pause. `detail` is empty, or says what else the BMC answered.
@@ -70,6 +81,7 @@ impl LoginPacer {
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
         let miss = Fault::Refused.because(format!("{DENIED}{detail}; {way_out}"));
         history.last_denial = Some((Instant::now(), miss.clone()));
+        self.accepted.take_if(|_| pause == PAUSE_AFTER_DENIAL);
         self.retry_after = (pause == SHORT_PAUSES[0]).then_some(pause);
         miss
     }
@@ -101,6 +113,10 @@ mod tests {
         assert_eq!(pauses_s(&mut pacer, 1), [600; 5]);
         pacer.note_accepted(&Login { revision: 1, ..Login::default() }, "key");
         assert_eq!(pauses_s(&mut pacer, 1), [1, 2, 30, 600, 600]);
+
+        assert_eq!(pauses_s(&mut pacer, 2), [600; 5]);
+        pacer.note_accepted(&Login { revision: 2, ..Login::default() }, "key");
+        assert_eq!(pauses_s(&mut pacer, 3), [1, 2, 30, 600, 600], "stored again, unchanged");
 
         let mut restarted = LoginPacer { is_first_proven: true, ..LoginPacer::default() };
         assert_eq!(pauses_s(&mut restarted, 1), [1, 2, 30, 600, 600]);

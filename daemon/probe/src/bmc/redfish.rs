@@ -11,7 +11,7 @@ use tiebeam_devices::cell::{self, Fault, Miss, text};
 use tiebeam_devices::entry::{Identity, Pins};
 use tiebeam_devices::firmware::inventory::id_of;
 use tiebeam_devices::firmware::makers::{self, Resources};
-use tiebeam_devices::firmware::task::Phase;
+use tiebeam_devices::firmware::update_task::Phase;
 use tiebeam_devices::order::System;
 use tiebeam_devices::select::texts;
 

@@ -6,7 +6,7 @@ use super::service::UpdateService;
 use serde_json::{Value, json};
 use tiebeam_devices::cell::{Miss, text};
 use tiebeam_devices::firmware::inventory::id_of;
-use tiebeam_devices::firmware::task::{Phase, Task};
+use tiebeam_devices::firmware::update_task::{Phase, Task};
 
 /// Tasks or jobs of one list that are looked at, the newest: each costs a request.
 const TASKS_MAX: usize = 12;

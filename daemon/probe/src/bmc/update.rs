@@ -12,7 +12,7 @@ use tiebeam_devices::act::{Receipt, Update};
 use tiebeam_devices::cell::{Fault, Miss, text};
 use tiebeam_devices::firmware::inventory::id_of;
 use tiebeam_devices::firmware::makers::Transfer;
-use tiebeam_devices::firmware::task::Phase;
+use tiebeam_devices::firmware::update_task::Phase;
 use tiebeam_devices::select::texts;
 
 /// A request that is ready to be sent.

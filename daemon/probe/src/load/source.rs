@@ -189,7 +189,7 @@ async fn get(client: &Client, name: &str, url: &str) -> Result<Response, String>
             let region = answer.headers().get("x-amz-bucket-region").and_then(|r| r.to_str().ok());
             let is_misdirected = matches!(status.as_u16(), 301 | 400);
             let advice = region.filter(|_| is_misdirected).map(|region| {
-                format!("; the bucket is in {region:.40}, so give the volume that `region` and its `url`")
+                format!("; the bucket is in {region:.40}: give that `region`, with its `url`")
             });
             Err(format!("{name}: the server answers {status}{}", advice.unwrap_or_default()))
         }

@@ -2,7 +2,7 @@
 
 use super::{Profile, Resources};
 use crate::cell::text;
-use crate::firmware::task::{Phase, Task};
+use crate::firmware::update_task::{Phase, Task};
 use serde_json::Value;
 
 struct Ami;

@@ -4,7 +4,7 @@ use super::{Profile, Resources, Transfer};
 use crate::cell::text;
 use crate::firmware::image::Component;
 use crate::firmware::inventory::Item;
-use crate::firmware::task::{Phase, Task};
+use crate::firmware::update_task::{Phase, Task};
 use crate::order::System;
 use serde_json::{Value, json};
 
@@ -123,7 +123,15 @@ impl Profile for Idrac {
             "Completed" if resource["TaskStatus"] != "Critical" && !has(&["fail", "unable"]) => {
                 task.set(Phase::Done);
             }
+            "Completed" if task.phase == Phase::Done => {
+                task.set(Phase::Failed);
+                task.is_unclear = true;
+            }
             "Scheduled" => task.set(Phase::Staged),
+            // The task may end before its job does.
+            open if !["", "Completed"].contains(&open) && task.phase == Phase::Done => {
+                task.set(Phase::Running);
+            }
             _ if task.is_open() && has(&[".pr35", " pr35", "sup0200"]) => task.set(Phase::Staged),
             _ => {}
         }

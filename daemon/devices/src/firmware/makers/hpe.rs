@@ -3,7 +3,7 @@
 use super::{Profile, Resources, Transfer};
 use crate::cell::text;
 use crate::firmware::inventory::Item;
-use crate::firmware::task::{Phase, Task};
+use crate::firmware::update_task::{Phase, Task};
 use crate::select::texts;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Profiles of makers: the places where a maker's BMC differs from plain Redfish.
 //!
-//! The probe and the jobs ask a [`Profile`], and have no case for a maker themselves. A profile only
-//! reads resources that the probe has fetched. Each file names the sources that it follows.
+//! The probe and the jobs ask a [`Profile`], and have no case for a maker themselves. A profile
+//! only reads resources that the probe has fetched. Each file names the sources that it follows.
 
 mod ami;
 mod cray;
@@ -15,7 +15,7 @@ mod tests;
 
 use super::image::Component;
 use super::inventory::Item;
-use super::task::Task;
+use super::update_task::Task;
 use crate::cell::text;
 use crate::order::System;
 use serde_json::{Value, json};

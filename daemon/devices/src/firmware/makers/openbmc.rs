@@ -2,7 +2,7 @@
 
 use super::{Profile, Resources, Transfer};
 use crate::firmware::inventory::id_of;
-use crate::firmware::task::{Phase, Task};
+use crate::firmware::update_task::{Phase, Task};
 use serde_json::{Value, json};
 
 struct OpenBmc;

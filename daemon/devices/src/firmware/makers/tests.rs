@@ -1,5 +1,5 @@
 use super::*;
-use crate::firmware::task::Phase;
+use crate::firmware::update_task::Phase;
 
 const ITEMS: &str = "/redfish/v1/UpdateService/FirmwareInventory";
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, Type};
 use tiebeam_core::level;
 use tiebeam_devices::act::{Step, Update};
-use tiebeam_devices::firmware::task::Phase;
+use tiebeam_devices::firmware::update_task::Phase;
 use tiebeam_devices::hold::Hold;
 
 pub(crate) static JOB: Job = Job {

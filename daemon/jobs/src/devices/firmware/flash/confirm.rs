@@ -8,7 +8,7 @@ use super::restart;
 use crate::JobError;
 use crate::devices::act::members;
 use tiebeam_devices::act::{Power, Step};
-use tiebeam_devices::firmware::task::Phase;
+use tiebeam_devices::firmware::update_task::Phase;
 use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, LAG_LOOKS, Runs};
 
 /// The version and the BMC's last words; `None` if the machine stays without power.
@@ -35,8 +35,8 @@ pub async fn confirm(operation: &Operation<'_>) -> Result<String, JobError> {
     }
 }
 
-/// Waits until a restarted host of a vCenter is connected again, for `up_s` at most. Such a host has
-/// no login that could tell, and a machine that still boots misses the next shutdown.
+/// Waits until a restarted host of a vCenter is connected again, for `up_s` at most. Such a host
+/// has no login that could tell, and a machine that still boots misses the next shutdown.
 pub async fn wait_for_vcenter(operation: &Operation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     if machine.device.entry.host.is_none() || !operation.was_down {

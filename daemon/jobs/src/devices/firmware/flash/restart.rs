@@ -9,7 +9,7 @@ use crate::devices::act::{members, rules as acts};
 use tiebeam_devices::act::{Power, Step, Update};
 use tiebeam_devices::firmware::image::Restart;
 use tiebeam_devices::firmware::inventory::Depth;
-use tiebeam_devices::firmware::task::Phase;
+use tiebeam_devices::firmware::update_task::Phase;
 use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, Runs};
 use tiebeam_devices::rung::Rung;
 use tiebeam_devices::sight::Sight;

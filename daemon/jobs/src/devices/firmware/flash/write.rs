@@ -13,7 +13,7 @@ use serde_json::Value;
 use tiebeam_devices::act::{Receipt, Step, Update, Upload};
 use tiebeam_devices::firmware::depot::{Attempt, Errand, Given, Offer};
 use tiebeam_devices::firmware::image::Restart;
-use tiebeam_devices::firmware::task::{Phase, Task};
+use tiebeam_devices::firmware::update_task::{Phase, Task};
 use tiebeam_devices::firmware::verdict::{
     AGREEING_LOOKS, DARK_LOOKS, FETCH_LOOKS, Next, Runs, Written, uploaded,
 };

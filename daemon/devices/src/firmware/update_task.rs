@@ -104,8 +104,8 @@ impl Task {
         let last = last_message(resource);
         let is_completed = state == "Completed";
         let has_failed = is_completed && (status == Some("Critical") || reports_failure(last));
-        let is_unclear =
-            is_completed && !has_failed && status == Some("Warning") && !asks_for_restart(last);
+        let has_warned = is_completed && !has_failed && status == Some("Warning");
+        let is_unclear = (has_warned || state == "UserIntervention") && !asks_for_restart(last);
         let phase = match state.as_str() {
             "Completed" if !has_failed && !is_unclear => Phase::Done,
             "Completed" | "CompletedWithErrors" => Phase::Failed,
