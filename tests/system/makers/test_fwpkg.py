@@ -41,6 +41,12 @@ def test_the_json_beside_a_package_wins(rack, source, is_zip):
     assert image["file"]["sha256"] == hashlib.sha256(content).hexdigest()
 
 
+def test_a_description_of_the_site_beside_a_package_is_read_as_that(rack):
+    fields = {"file": "rom.fwpkg", "version": "2.90", "fits": {"ids": ["1"]}}
+    rack.put({"own/rom.fwpkg": b"firmware", "own/rom.json": json.dumps(fields).encode()})
+    assert rack.load("own/") == {"added": ["rom"], "known": [], "refused": {}}
+
+
 def test_the_case_of_keys_does_not_count(rack):
     spelled = {"DirectFlashOk": None, "DirectFlashOK": True, "SysPowerON": None, "SysPowerOn": True}
     spelled |= {"UefiFlashable": None, "UEFIFlashable": True}

@@ -174,3 +174,17 @@ def test_an_unknown_state_is_waited_for_until_the_limit(rack):
     flash = stuck_at(rack, "Pondering", "OK", "Step 3 of 4.", limit_s=5)
     flash.ends("unknown", writes=1, saying="limit_s")
     assert not flash.host.resets
+
+
+def test_a_job_that_fails_while_the_restart_waits_gets_no_restart(rack):
+    bmc = rack.machine(Idrac)
+    image = rack.image(dell.BIOS, "9.0", "host", component="bios", wait_s=5)
+    flash = rack.flash(bmc, dell.BIOS, image=image).start()
+
+    def waits():
+        return "wait_s" in str(rack.cluster.client.call("job_info", [flash.job]).get("progress"))
+
+    wait_for("the wait before the restart", waits)
+    bmc.updates[0].job.say("Failed", "RED007")
+    flash.ends("failed", writes=0, saying=SIGNATURE)
+    assert not bmc.host.resets

@@ -62,7 +62,7 @@ impl<'a> Choice<'a> {
         image.fits.misfit(self.system, self.item).is_none()
     }
 
-    /// How an image stands to the running version by the dates of a catalog. `None` if the image
+    /// Compares an image with the running version by a catalog's dates. `None` if the image
     /// has no date, or if both versions are dotted numbers.
     fn compare_dates(self, image: &Image) -> Option<Ordering> {
         let released = image.released()?;

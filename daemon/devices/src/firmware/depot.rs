@@ -131,13 +131,13 @@ pub struct Load {
     pub folder: Option<PathBuf>,
     /// The SHA-256 that the file `from` must have.
     pub sha256: Option<String>,
-    /// What is wanted of a catalog. Without this, a load only says that it has found one.
+    /// The wanted part of a catalog. Without this, a load only says that it has found one.
     pub selection: Option<Selection>,
     /// Catalogs that were loaded before, in which a bare package is looked up.
     pub known_catalogs: Vec<String>,
 }
 
-/// Which packages of a catalog are loaded, and how.
+/// The options that choose and fetch the packages of a catalog.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Selection {

@@ -45,7 +45,7 @@ impl Fits {
         !self.ids.is_empty() || !self.pci.is_empty() || names_machines && !self.targets.is_empty()
     }
 
-    /// Why the image is not for this item of this machine.
+    /// The rule by which the image is not for this item of this machine.
     pub fn misfit(&self, system: &System, item: &Item) -> Option<Misfit> {
         match self.by_id(item) {
             Some(true) if self.targets.is_empty() || item.is_named_by(&self.targets) => {
@@ -55,6 +55,7 @@ impl Fits {
             _ if !item.is_named_by(&self.targets) => Some(Misfit::Target),
             Some(_) => Some(Misfit::Id),
             None if self.makers.is_empty() && self.models.is_empty() => Some(Misfit::Id),
+            None if !self.systems.is_empty() && !self.has_model_of(system) => Some(Misfit::Model),
             None => {
                 let by_alias = system.alias.as_ref().map(|alias| self.by_name(alias));
                 self.by_name(&system.is).filter(|_| by_alias != Some(None))
@@ -82,6 +83,7 @@ impl Fits {
     pub fn has_model_of(&self, system: &System) -> bool {
         match &system.system_id {
             Some(id) if !self.systems.is_empty() => is_matched(&self.systems, id),
+            None if !self.systems.is_empty() && self.models.is_empty() => false,
             _ => !lacks(&self.models, system.is.model.as_ref()),
         }
     }
@@ -110,7 +112,8 @@ impl Fits {
 
     /// Whether each names models, and none of the other's.
     pub fn is_for_other_models(&self, other: &Fits) -> bool {
-        let (own, theirs) = (&self.models, &other.models);
+        let own = &self.models;
+        let theirs = &other.models;
         !own.is_empty() && !theirs.is_empty() && !meet(own, theirs) && !meet(theirs, own)
     }
 
@@ -144,6 +147,13 @@ mod tests {
             (
                 json!({"ids": ["159"], "systems": ["0716"], "models": ["x"]}),
                 &blade,
+                &bios,
+                Some(Misfit::Model),
+            ),
+            (json!({"ids": ["159"], "systems": ["0716"]}), &blade, &bios, Some(Misfit::Model)),
+            (
+                json!({"makers": ["Dell*"], "systems": ["0716"], "targets": ["BIOS"]}),
+                &r750,
                 &bios,
                 Some(Misfit::Model),
             ),

@@ -57,7 +57,7 @@ pub const CATALOG_FIELDS: [&str; 9] = [
     "/restart_if_staged",
 ];
 
-/// How the version that a device says is compared with an image's.
+/// The parts of a device's and an image's version that must be equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Comparison {

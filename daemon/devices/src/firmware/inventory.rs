@@ -24,7 +24,7 @@ pub struct Inventory {
     pub defect: Option<String>,
     /// By how many seconds the BMC's clock is ahead; only in a [`Depth::Full`] look.
     pub clock_ahead_s: i64,
-    /// What could not be read, although the versions could.
+    /// Names a resource that could not be read, although the versions could.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
     /// Whether `when: now` makes the BMC restart the machine.

@@ -23,9 +23,9 @@ const OPEN_STATES: [&str; 11] = [
 /// A task of a BMC.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Task {
-    /// Where the task is on the BMC.
+    /// The task's URI on the BMC.
     pub path: String,
-    /// How far the task is.
+    /// The meaning of its state and its last message.
     pub phase: Phase,
     /// The BMC's own words.
     pub said: String,
@@ -42,7 +42,7 @@ pub struct Task {
     pub is_service_state: bool,
 }
 
-/// How far a task is.
+/// A task's state, reduced to what an update must tell apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {

@@ -114,7 +114,7 @@ async fn installed(
     Ok(resources)
 }
 
-/// Why the BMC does not fetch from a member.
+/// The reason for which the BMC does not fetch from a member.
 fn obstacle(bmc: &UpdateService<'_>, protocols: &[String]) -> Option<String> {
     if bmc.service["ServiceEnabled"] == false {
         Some("its update service is switched off".to_owned())

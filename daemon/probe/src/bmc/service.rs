@@ -7,7 +7,7 @@ use tiebeam_devices::cell::{Miss, text};
 use tiebeam_devices::firmware::inventory::id_of;
 use tiebeam_devices::firmware::makers::{self, Profile, Resources};
 
-/// What has been read of a BMC. `manager` and `enclosure` are null until they are asked for.
+/// A BMC's resources. `manager` and `enclosure` are null until they are asked for.
 pub struct UpdateService<'a> {
     pub root: Value,
     pub system: &'a Value,

@@ -29,7 +29,7 @@ pub fn is_xml(name: &str) -> bool {
 
 /// A catalog that is at hand.
 pub struct Catalog<'a> {
-    /// Where the catalog and its packages are.
+    /// The source of the catalog and of its packages.
     pub source: &'a Source,
     /// The catalog's name in that source.
     pub name: &'a str,
@@ -105,7 +105,8 @@ impl Catalog<'_> {
     /// Adds a bare file, if the catalog has its checksum or its name.
     pub fn describe(&self, file: &File, loaded: &mut Loaded) -> Result<bool, String> {
         let checksums = [Checksum::Sha256(file.sha256.clone()), md5_of(file)?];
-        let (mut by_checksum, mut by_name) = (None, None);
+        let mut by_checksum = None;
+        let mut by_name = None;
         self.components(|package| match package {
             Some(package) if package.checksums.iter().any(|sum| checksums.contains(sum)) => {
                 by_checksum = Some(package);

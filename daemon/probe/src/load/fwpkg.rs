@@ -1,7 +1,7 @@
 //! Loads one of HPE's `.fwpkg` packages.
 
 use super::source::Source;
-use super::{add, image_name, package, read_description};
+use super::{add, image_name, package, read_beside, read_description};
 use serde_json::Value;
 use std::path::Path;
 use tiebeam_devices::firmware::depot::Loaded;
@@ -29,7 +29,9 @@ pub async fn load(
 ) -> Result<(), String> {
     let zip = Source::zip(Path::new(&file.sha256));
     let description = match (source.fetch(&sidecar_of(name)).await, &zip) {
-        (Ok(sidecar), _) => sidecar,
+        (Ok(sidecar), _) if fwpkg::is_description(&json_of(&sidecar)?) => sidecar,
+        // The site has described the package itself.
+        (Ok(sidecar), _) => return read_beside(source, name, &sidecar, loaded).await,
         (Err(_), Some((zip, names))) => {
             let inner = names.iter().find(|name| name.eq_ignore_ascii_case(INNER_DESCRIPTION));
             zip.fetch(inner.ok_or("the package lacks payload.json")?).await?

@@ -41,19 +41,20 @@ pub fn read(
     root_name: &str,
     mut each: impl FnMut(Element),
 ) -> Result<Element, String> {
-    let mut reader = Reader::from_reader(open(path).map_err(|error| error.to_string())?);
+    let file = open(path).map_err(|error| error.to_string())?;
+    let mut reader = Reader::from_reader(file.take(CHILD_BYTES_MAX));
     reader.config_mut().expand_empty_elements = true;
     let mut open_elements: Vec<Element> = Vec::new();
-    let mut child_began = 0;
     let mut buffer = Vec::new();
     loop {
         buffer.clear();
         if open_elements.len() <= 1 {
-            child_began = reader.buffer_position();
-        } else if reader.buffer_position() - child_began > CHILD_BYTES_MAX {
-            return Err("one component of the catalog has more than 8 MiB".to_owned());
+            reader.get_mut().set_limit(CHILD_BYTES_MAX);
         }
         let event = reader.read_event_into(&mut buffer);
+        if reader.get_ref().limit() == 0 {
+            return Err("one component of the catalog has more than 8 MiB".to_owned());
+        }
         let text = match event.map_err(|error| format!("it is no whole XML file: {error}"))? {
             Event::Start(start) if open_elements.len() < DEPTH_MAX => {
                 open_elements.push(element(&start));

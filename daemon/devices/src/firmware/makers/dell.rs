@@ -81,7 +81,7 @@ impl Profile for Idrac {
     }
 
     fn obstacle(&self, protocols: &[String]) -> Option<&'static str> {
-        (*self == Idrac::V8 && protocols.is_empty()).then_some(
+        (*self == Idrac::V8 && !protocols.iter().any(|protocol| protocol == "HTTP")).then_some(
             "this iDRAC 8 does not fetch images; update it by other means to a version that lists \
              the protocol HTTP",
         )
@@ -112,6 +112,7 @@ impl Profile for Idrac {
         let has = |signs: &[&str]| signs.iter().any(|sign| words.contains(sign));
         let state = own["JobState"].as_str().or(resource["JobState"].as_str()).unwrap_or_default();
         let is_waiting = state == "UserIntervention" || resource["TaskState"] == "UserIntervention";
+        let is_completed = resource["TaskState"] == "Completed";
         match state {
             "Failed" | "RebootFailed" | "CompletedWithErrors" => task.set(Phase::Failed),
             _ if has(&["sup0545"]) || is_waiting && has(&["virtual", "ac cycle"]) => {
@@ -129,7 +130,7 @@ impl Profile for Idrac {
             }
             "Scheduled" => task.set(Phase::Staged),
             // The task may end before its job does.
-            open if !["", "Completed"].contains(&open) && task.phase == Phase::Done => {
+            open if !["", "Completed"].contains(&open) && !task.is_open() && is_completed => {
                 task.set(Phase::Running);
             }
             _ if task.is_open() && has(&[".pr35", " pr35", "sup0200"]) => task.set(Phase::Staged),

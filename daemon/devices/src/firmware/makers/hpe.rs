@@ -39,17 +39,19 @@ impl Profile for Ilo {
     fn service_task(&self, service: &Value) -> Option<Task> {
         let own = &service["Oem"]["Hpe"];
         let state = text(&own["State"])?;
-        let phase = match state.to_lowercase().as_str() {
+        let word = state.to_lowercase();
+        let phase = match word.as_str() {
+            "idle" => return None,
             "complete" | "completed" => Phase::Done,
-            "error" | "rejected" => Phase::Failed,
             // Uploading, Verifying, Writing, Updating, Progressing, BackingUp.
             word if word.contains("ing") => Phase::Running,
-            _ => return None,
+            _ => Phase::Failed,
         };
+        let is_unclear = phase == Phase::Failed && !["error", "rejected"].contains(&word.as_str());
         let said = match text(&own["Result"]["MessageId"]).filter(|_| phase == Phase::Failed) {
             Some(result) => format!("{state}: {result}"),
             None => state,
         };
-        Some(Task::of_service(service, phase, said))
+        Some(Task { is_unclear, ..Task::of_service(service, phase, said) })
     }
 }

@@ -104,7 +104,7 @@ pub trait Profile: Sync {
         Vec::new()
     }
 
-    /// Why the BMC takes no image, where the standard fields do not show that.
+    /// The reason for which the BMC takes no image, if the standard fields do not show that.
     fn obstacle(&self, _protocols: &[String]) -> Option<&'static str> {
         None
     }

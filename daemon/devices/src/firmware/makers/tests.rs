@@ -70,6 +70,7 @@ fn an_idrac_is_read_by_its_own_job_state() {
     for (state, job_state, message, phase, is_unclear, needs_ac_cycle) in [
         ("Completed", "Failed", "Wrong system.", Phase::Failed, false, false),
         ("Completed", "Completed", "Job completed.", Phase::Done, false, false),
+        ("Completed", "Downloading", "", Phase::Running, false, false),
         ("Starting", "Scheduled", "", Phase::Staged, false, false),
         ("UserIntervention", "", "Reboot the server.", Phase::Staged, false, false),
         ("UserIntervention", "", "Do a virtual AC cycle.", Phase::Staged, false, true),
@@ -81,5 +82,20 @@ fn an_idrac_is_read_by_its_own_job_state() {
         let task = with(&all, |profile, _| profile.task("/1", &resource)).unwrap();
         let found = (task.phase, task.is_unclear, task.needs_ac_cycle);
         assert_eq!(found, (phase, is_unclear, needs_ac_cycle), "{state} {message}");
+    }
+}
+
+#[test]
+fn an_unknown_state_of_an_ilo_is_no_success() {
+    for (state, expected) in [
+        ("Idle", None),
+        ("Writing", Some((Phase::Running, false))),
+        ("Complete", Some((Phase::Done, false))),
+        ("Error", Some((Phase::Failed, false))),
+        ("Broken", Some((Phase::Failed, true))),
+    ] {
+        let all = json!({"service": {"Oem": {"Hpe": {"State": state}}}});
+        let task = with(&all, |profile, resources| profile.service_task(resources.service));
+        assert_eq!(task.map(|task| (task.phase, task.is_unclear)), expected, "{state}");
     }
 }

@@ -1,4 +1,4 @@
-//! Which packages of a catalog are wanted. A maker's catalog covers all its models and all parts
+//! Chooses the packages of a catalog. A maker's catalog covers all its models and all parts
 //! that they can have, so the registered machines' own inventories decide.
 
 use super::look;

@@ -1,20 +1,24 @@
 //! The restart that makes written firmware run. No ladder is climbed: a harder rung could cut the
 //! power of a machine that writes its flash.
 
-use super::super::{look, rules};
+use super::super::look::{self, Seen};
+use super::super::rules;
 use super::operation::{Operation, receipt};
+use super::write;
 use crate::JobError;
 use crate::devices::act::machine::{Answer, Machine, REQUEST, Sent};
 use crate::devices::act::{members, rules as acts};
 use tiebeam_devices::act::{Power, Step, Update};
 use tiebeam_devices::firmware::image::Restart;
 use tiebeam_devices::firmware::inventory::Depth;
-use tiebeam_devices::firmware::update_task::Phase;
+use tiebeam_devices::firmware::update_task::{Phase, Task};
 use tiebeam_devices::firmware::verdict::{AGREEING_LOOKS, Runs};
 use tiebeam_devices::rung::Rung;
 use tiebeam_devices::sight::Sight;
 use tiebeam_proto::Outcome;
 
+/// Begins the error for a task that has failed after its write seemed to be over.
+const GIVEN_UP: &str = "the BMC has given the image up";
 /// Times that a request is tried which certainly did not leave its member.
 const TRIES: u32 = 3;
 
@@ -48,7 +52,11 @@ async fn bring_down(operation: &mut Operation<'_>) -> Result<(), JobError> {
     {
         return watch_own_restart(operation).await;
     }
-    let Some(sight) = machine.decided("restart", is_needed(operation)).await? else {
+    let needed = machine.decided("restart", is_needed(operation)).await;
+    if matches!(&needed, Err(JobError::Failed(why)) if why.starts_with(GIVEN_UP)) {
+        operation.is_staged = false;
+    }
+    let Some(sight) = needed? else {
         operation.is_staged = false;
         return Ok(());
     };
@@ -107,6 +115,10 @@ async fn is_needed(operation: &Operation<'_>) -> Result<Option<Sight>, JobError>
     }
     while image.restart() != Restart::None {
         let seen = operation.see().await?;
+        check_not_given_up(operation, &seen)?;
+        let is_starting = seen.system.starting.is_some()
+            && seen.system.starting != operation.before.seen.system.starting
+            && !wait.has_lasted_s(operation.machine.device.entry.up_s());
         let is_new =
             matches!(operation.runs(&seen), Some(Runs::New(_))) && seen.firmware.unrest().is_none();
         let state = if seen.firmware.tasks.iter().any(|task| task.phase == Phase::Running) {
@@ -126,6 +138,7 @@ async fn is_needed(operation: &Operation<'_>) -> Result<Option<Sight>, JobError>
             match () {
                 () if is_new && is_done => break,
                 () if sight.has_power("off") => return Ok(Some(sight)),
+                () if is_starting && !sight.is_up() => "it is in its self-test",
                 () if sight.has_power("on") && (sight.is_up() || !before.is_up()) => {
                     let Some(why) = acts::in_use(operation.machine).await? else {
                         return check_well(operation.machine).await.and(Ok(Some(sight)));
@@ -139,6 +152,21 @@ async fn is_needed(operation: &Operation<'_>) -> Result<Option<Sight>, JobError>
         operation.pause(wait, 60, state).await?;
     }
     Ok(None)
+}
+
+/// A task may fail while the job waits for the restart.
+fn check_not_given_up(operation: &Operation<'_>, seen: &Seen) -> Result<(), JobError> {
+    let is_own = |task: &&Task| match task.is_service_state {
+        true => !operation.before.seen.firmware.tasks.contains(task),
+        false => Some(&task.path) == operation.task.as_ref(),
+    };
+    let mut own = seen.firmware.tasks.iter().filter(is_own);
+    match own.find(|task| task.phase == Phase::Failed) {
+        Some(_) if matches!(operation.runs(seen), Some(Runs::New(_))) => Ok(()),
+        Some(task) if task.is_unclear => Err(write::unclear(task)),
+        Some(task) => Err(JobError::Failed(format!("{GIVEN_UP}: {}", task.said))),
+        None => Ok(()),
+    }
 }
 
 /// A machine may have fallen ill while its image was written.
@@ -199,8 +227,11 @@ async fn take_down(operation: &mut Operation<'_>, sight: &Sight) -> Result<bool,
             (operation.may_be_off, operation.may_go_down) = (boot.is_none(), true);
             let mut is_down = machine.decided("down", goes_down(operation, boot)).await?;
             // A system that still boots misses the request, and without a login nobody can tell.
-            if !is_down && !sight.is_up() && answer.sent == Sent::All && !has_client_error(&answer)
-            {
+            let may_be_missed = !is_down
+                && !sight.is_up()
+                && answer.sent == Sent::All
+                && !has_client_error(&answer);
+            if may_be_missed && machine.decided("at-rest", is_at_rest(operation)).await? {
                 answer = request(operation, "restart-again", step.clone()).await?;
                 is_down = machine.decided("down-again", goes_down(operation, boot)).await?;
             }
@@ -217,6 +248,12 @@ async fn take_down(operation: &mut Operation<'_>, sight: &Sight) -> Result<bool,
             }
         }
     }
+}
+
+/// A machine that was off only between two looks may be writing its flash now.
+async fn is_at_rest(operation: &Operation<'_>) -> Result<bool, JobError> {
+    let seen = operation.see().await?;
+    Ok(seen.firmware.tasks.iter().all(|task| task.phase != Phase::Running))
 }
 
 /// Whether the BMC said no to a power request, whose output is `sent KIND: STATUS …`.

@@ -94,7 +94,8 @@ fn check_can_activate(operation: &Operation<'_>, tasks: &[Task]) -> Result<(), J
     }
 }
 
-fn unclear(task: &Task) -> JobError {
+/// The error for a task whose end Tiebeam cannot judge.
+pub fn unclear(task: &Task) -> JobError {
     let text = "the BMC's words do not tell how the update ended, so nothing is restarted";
     JobError::Indeterminate(format!("{text}: {}", task.said))
 }
@@ -274,13 +275,13 @@ impl Sending {
         }
     }
 
-    /// What the serving member has given out so far.
+    /// The share of the file that the serving member has given out so far.
     async fn given(&self, operation: &Operation<'_>) -> Option<Given> {
         let node = self.offer.as_ref()?.node;
         files::ask(operation.machine.run, node, Errand::Count(self.attempt)).await.ok()
     }
 
-    /// How the attempt has ended, while no task runs and the version is the old one.
+    /// The end of the attempt, while no task runs and the version is the old one.
     fn verdict(
         &self,
         own: Option<&Task>,
