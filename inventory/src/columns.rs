@@ -55,7 +55,7 @@ fn simplified(header: &str) -> String {
     header.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// How well a header names the column of names; 0 is the best.
+/// A header's rank among those of the column of names; 0 is the best.
 pub fn name_rank(header: &str) -> Option<usize> {
     let header = simplified(header);
     NAME_HEADERS.iter().position(|known| *known == header)
@@ -69,8 +69,9 @@ pub fn is_unmistakable(name_rank: usize) -> bool {
 pub fn may_hold_secret(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let joined = text.replace(['_', '-', ' '], "");
+    let is_short_form = |word: &str| word.ends_with("pass") || word.ends_with("pw");
     SECRET_WORDS.iter().any(|word| joined.contains(word))
-        || text.split(|c: char| !c.is_ascii_alphanumeric()).any(|w| w == "pass" || w == "pw")
+        || text.split(|c: char| !c.is_ascii_alphabetic()).any(is_short_form)
 }
 
 impl Field {

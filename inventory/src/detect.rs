@@ -44,16 +44,17 @@ pub fn detect(text: &str) -> Found {
     if lines.iter().any(|line| line.contains(" ansible_")) {
         return Found::Likely(Format::Ansible);
     }
-    let header = Header::find(text);
-    if header.as_ref().is_some_and(Header::is_evidence) {
-        return Found::Certain(Format::Csv);
-    }
     let words: Vec<Vec<&str>> = lines.iter().map(|line| lists::words(line)).collect();
     if let Some(found) = of_hosts(&words) {
         return found;
     }
+    let header = Header::find(text);
+    if header.as_ref().is_some_and(|header| header.is_evidence(text)) {
+        return Found::Certain(Format::Csv);
+    }
+    let begins_with_header = header.is_some_and(|header| header.row == 0);
     match columns(&lines) {
-        Some(rows) if header.is_some() || has_address_column(&rows) => Found::Likely(Format::Csv),
+        Some(rows) if begins_with_header || has_address_column(&rows) => Found::Likely(Format::Csv),
         Some(_) if words.iter().all(|line| line.len() == 1) => Found::Unknown,
         _ => of_lists(&words),
     }

@@ -124,8 +124,11 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let (text, _, _) = guess.decode(bytes);
     // Programs of DOS end a file with Ctrl-Z.
     let text = text.trim_end_matches('\u{1a}');
-    if text.contains(|c: char| c.is_control() && !"\t\r\n".contains(c)) {
-        return Err("it is no text; unpack it, or save it as UTF-8".to_owned());
+    if let Some(at) = text.find(|c: char| c.is_control() && !"\t\r\n".contains(c)) {
+        let line = text[..at].matches('\n').count() + 1;
+        return Err(format!(
+            "line {line} has a control character; remove that, or unpack the file if it is no text"
+        ));
     }
     Ok(text.to_owned())
 }
@@ -138,7 +141,9 @@ pub fn read(format: Option<&str>, text: &str) -> Result<Inventory, RpcError> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let found = detect::detect(&text);
     let Some(named) = format.map(Format::named).transpose()? else {
-        let unknown = format!("the file's format is not clear; name it: {CHOICES}");
+        let unknown = format!(
+            "the file's format is not clear; name it: {CHOICES}. A table needs a column `name`"
+        );
         let format = found.format().ok_or_else(|| RpcError::invalid("format", unknown))?;
         return read_as(format, &text);
     };

@@ -2,7 +2,7 @@
 
 use crate::builder::{Builder, Step};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// Names that systems put into every hosts file begin with one of these.
@@ -61,8 +61,12 @@ pub fn genders(words: &[&str], builder: &mut Builder) -> Step {
     builder.check_room(names.len() * attributes.len())?;
     for name in names {
         builder.device(&name)?;
+        let mut labels = BTreeSet::new();
         for attribute in attributes.split(',') {
             match attribute.split_once('=') {
+                Some((label, _)) if !labels.insert(label) => {
+                    builder.warn(format!("`{label:.63}` is repeated; its first value counts"));
+                }
                 Some((label, value)) => {
                     let parts: Vec<_> = value.split("%%").map(|p| p.replace("%n", &name)).collect();
                     builder.label(&name, label, &parts.join("%"))?;
@@ -84,7 +88,7 @@ pub fn pdsh(words: &[&str], builder: &mut Builder) -> Step {
 /// The device that a name of a hosts file belongs to, and that device's address.
 type Owners = BTreeMap<String, (String, IpAddr)>;
 
-/// Where a name stands on several lines, the first counts, as for the resolver.
+/// If a name is on several lines, the first counts, as for the resolver.
 pub fn read_hosts(text: &str, builder: &mut Builder) -> Step {
     let mut owners = Owners::new();
     read(text, builder, |words, builder| {

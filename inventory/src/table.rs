@@ -12,7 +12,7 @@ const TITLE_ROWS_MAX: usize = 20;
 pub struct Header {
     separator: u8,
     /// The number of the row among the rows that the reader gives.
-    row: usize,
+    pub row: usize,
     cells: Vec<String>,
     name_column: usize,
 }
@@ -57,19 +57,23 @@ impl Header {
     }
 
     /// Whether no list of hosts would have this line. `node,server` could be two hosts.
-    pub fn is_evidence(&self) -> bool {
-        let mut before = self.cells[..self.name_column].iter();
-        if self
-            .cells
-            .iter()
-            .any(|cell| cell.starts_with('#') && cell.len() > 1 || cell.contains('='))
-        {
+    pub fn is_evidence(&self, text: &str) -> bool {
+        let before = &self.cells[..self.name_column];
+        let is_of_list =
+            |cell: &String| cell.starts_with('#') && cell.len() > 1 || cell.contains('=');
+        if self.cells.iter().any(is_of_list) || before.iter().any(|cell| cell.contains(" #")) {
+            return false;
+        }
+        let below = rows(text, self.separator).skip(self.row + 1).take(TITLE_ROWS_MAX);
+        let widths = Vec::from_iter(below.map(|row| row.len()));
+        let is_only_row = self.row == 0 && widths.is_empty();
+        if !is_only_row && !widths.contains(&self.cells.len()) {
             return false;
         }
         let rank = columns::name_rank(&self.cells[self.name_column]);
         let is_known = |cell: &String| !matches!(Field::of_header(cell), Field::Label(_));
-        rank.is_some_and(columns::is_unmistakable)
-            || before.all(|cell| !cell.contains([' ', '\t'])) && self.cells.iter().any(is_known)
+        let has_blanks = before.iter().any(|cell| cell.contains([' ', '\t']));
+        rank.is_some_and(columns::is_unmistakable) || !has_blanks && self.cells.iter().any(is_known)
     }
 
     /// The field of each column; `None` for the names, and for columns without a header.

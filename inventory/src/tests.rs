@@ -113,11 +113,25 @@ fn lists_that_resemble_other_formats_stay_lists() {
         ("genders", "10.0.0.1 web\n10.0.0.2 web", 2),
         ("genders", "n1 ansible_user=ops", 1),
         ("hosts", "10.0.0.1\thostname", 1),
+        ("hosts", "#\tIP\tHostname\n10.0.0.1\tn1", 1),
+        ("hosts", "# | IP | Hostname |\n10.0.0.1 n1", 1),
+        ("hosts", "10.0.0.1\tn1\t# rack 1, name, ipmi", 1),
+        ("genders", "n1 compute # owner, hostname", 1),
+        ("genders", "n1 dns,name\nn2 a", 2),
+        ("genders", "n1 rack=1,rack=2", 1),
+        ("pdsh", "n1\nserver,ilo", 3),
         ("yaml", "n1:\nn2: ~\nname:", 3),
     ] {
         let inventory =
             read(Some(format), text).unwrap_or_else(|e| panic!("{text}: {}", e.message));
         assert_eq!(inventory.devices.len(), count, "{text}");
+    }
+}
+
+#[test]
+fn a_line_of_a_list_is_not_taken_for_a_header() {
+    for (text, count) in [("n1\tlogin\nhead\tserver\nn2\tcompute", 3), ("n1\nnode,ipmi\nn3", 4)] {
+        assert_eq!(read(None, text).unwrap().devices.len(), count, "{text}");
     }
 }
 
@@ -161,6 +175,8 @@ fn what_cannot_be_stored_is_left_out_with_a_warning() {
         ("n1 model=r750,rack=1", "model"),
         ("n1 ib:hdr,rack=1", "ib:hdr"),
         ("name,rack,BMC Password\nn1,1,canary", "bmc_password"),
+        ("name,rack,BMCPass\nn1,1,canary", "bmcpass"),
+        ("name,rack,ipmipw\nn1,1,canary", "ipmipw"),
         ("[all]\nn1 rack=1 ansible_become_pass=canary", "ansible_become_pass"),
         ("[all]\nn1 rack=1 url='{{ base }}/x'", "url"),
         (

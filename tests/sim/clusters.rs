@@ -18,7 +18,8 @@ fn the_first_seeds_hold() {
 fn a_seed_gives_the_same_run_again() {
     for seed in [3, 8] {
         let settings = Settings { trace: true, ..Settings::alone(seed) };
-        let (first, second) = (run(&settings).lines, run(&settings).lines);
+        let first = run(&settings).lines;
+        let second = run(&settings).lines;
         assert!(first.len() > 100 && first == second, "seed {seed}");
     }
 }

@@ -57,9 +57,9 @@ impl Fault {
     }
 }
 
-/// What the explanation of a login that a BMC denied begins with.
+/// The beginning of the explanation of a login that a BMC denied.
 pub const DENIED: &str = "the BMC denied the login";
-/// What that explanation has if the login has worked before, and so gets only a short pause.
+/// Words in that explanation if the login has worked before, and so gets only a short pause.
 pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 
 impl Miss {

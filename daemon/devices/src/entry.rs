@@ -153,7 +153,7 @@ impl Identity {
             .map(|(name, fact)| (name, fact.as_deref()))
     }
 
-    /// Why `seen` is another machine. A fact that one side lacks proves nothing. An update of the
+    /// The sign that `seen` is another machine. A fact that one side lacks proves nothing. New
     /// firmware may respell maker and model, so an equal serial number or UUID outweighs those.
     pub fn contradiction(&self, seen: &Identity) -> Option<String> {
         let mut is_identified = false;

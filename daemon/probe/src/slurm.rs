@@ -48,18 +48,24 @@ pub async fn ask() -> Surveyed {
 /// The same with the cell `jobs`. A node's state does not show a job that is suspended.
 pub async fn ask_with_jobs() -> Surveyed {
     let mut nodes = ask().await?;
+    let counts = count_jobs().await;
+    for (name, finding) in &mut nodes {
+        let count = counts.as_ref().map(|counts| json!(counts.get(name).unwrap_or(&0)));
+        finding.cells.insert(Check::Jobs, count.map_err(Miss::clone));
+    }
+    Ok(nodes)
+}
+
+async fn count_jobs() -> Result<BTreeMap<String, u64>, Miss> {
     // By default `squeue` lists every job that has not ended. A pending job has no nodes.
     let queue = call("squeue", &["--noheader", "--all", "--format", "%N"]).await?;
-    let mut counts = BTreeMap::<String, u64>::new();
+    let mut counts = BTreeMap::new();
     for list in queue.lines() {
         let names = hostlist::expand(list);
         let names = names.map_err(|why| Fault::Failed.because(format!("squeue: {why}")))?;
         names.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
     }
-    for (name, finding) in &mut nodes {
-        finding.cells.insert(Check::Jobs, Ok(json!(counts.get(name).unwrap_or(&0))));
-    }
-    Ok(nodes)
+    Ok(counts)
 }
 
 /// Drains or resumes a node, and never overwrites or lifts a person's drain.

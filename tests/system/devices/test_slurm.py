@@ -105,8 +105,15 @@ def batch(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory, batch):
-    with open_site(tmp_path_factory.mktemp("s"), environment=batch.slurm.environment) as site:
+def programs(tmp_path_factory):
+    """The first folder in the daemon's PATH."""
+    return tmp_path_factory.mktemp("programs")
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory, batch, programs):
+    environment = batch.slurm.environment | {"PATH": f"{programs}:{os.environ['PATH']}"}
+    with open_site(tmp_path_factory.mktemp("s"), environment=environment) as site:
         yield site
 
 
@@ -219,6 +226,18 @@ def test_without_slurm_a_login_must_count_no_jobs(cluster, bmc, tmp_path, ps):
         device = register(cluster, sshd, bmc=access, scheduler="slurm")
         result = cluster.exec("device_power", devices=device, to="off")
     assert (result.name, bmc.resets) == ("DECLINED", []), result
+
+
+def test_without_squeue_the_state_still_spares_a_node(cluster, machine, programs):
+    hosts = {"running": machine("running"), "suspended": machine("suspended", login=False)}
+    write_script(programs / "squeue", "exit 1")
+    try:
+        results = [cluster.exec("device_power", devices=node, to="off") for node in hosts]
+    finally:
+        (programs / "squeue").unlink()
+    assert "Slurm has jobs there (allocated)" in results[0].description
+    assert "squeue failed" in results[1].description
+    assert not any(host.resets for host in hosts.values())
 
 
 def test_while_the_controller_is_silent_only_a_login_clears_a_node(cluster, batch, machine):

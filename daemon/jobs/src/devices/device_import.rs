@@ -3,7 +3,7 @@
 use super::edit::{self, Edited};
 use super::given;
 use crate::Job;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
 use tiebeam_devices::hostlist::fold;
@@ -48,8 +48,19 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(edit::run(run, "devices", add)),
 };
 
+/// Renames a listed device that is stored under one of its other names. A hosts file has the long
+/// name first, and genders knows the short one.
+fn under_stored_name(known: &Selector<'_>, name: String, mut fields: Value) -> (String, Value) {
+    let aliases: Vec<&str> = [name.as_str()].into_iter().chain(texts(&fields["also"])).collect();
+    let stored = aliases.iter().find_map(|alias| known.own_name(alias));
+    let Some(own) = stored.filter(|own| *own != name) else { return (name, fields) };
+    let also: Vec<_> = aliases.iter().filter(|alias| !alias.eq_ignore_ascii_case(own)).collect();
+    fields["also"] = json!((!also.is_empty()).then_some(also));
+    (own.to_owned(), fields)
+}
+
 fn add(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let format = params.get("format").and_then(serde_json::Value::as_str);
+    let format = params.get("format").and_then(Value::as_str);
     let Inventory { devices: mut listed, lines, mut warnings, .. } =
         inventory::read(format, given::text(params, "text"))?;
     if params.contains_key("only") {
@@ -60,21 +71,15 @@ fn add(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
     }
     let shared = json!({"profile": params.get("profile"), "groups": params.get("groups")});
     edit::check_room(listed.len(), &shared)?;
-    let stored = registry.devices.clone();
-    let known = Selector::new(&stored);
-    let (mut names, mut kept) = (BTreeSet::new(), BTreeMap::<String, Vec<String>>::new());
-    for (name, mut fields) in listed {
+    let known = Selector::new(&registry.devices);
+    let named = |(name, mut fields): (String, Value)| {
         fill_in(&mut fields, &shared);
-        // A hosts file has the long name first, and genders knows the short one.
-        let aliases: Vec<&str> =
-            [name.as_str()].into_iter().chain(texts(&fields["also"])).collect();
-        let own =
-            aliases.iter().find_map(|alias| known.own_name(alias)).unwrap_or(&name).to_owned();
-        let also: Vec<_> =
-            aliases.iter().filter(|alias| !alias.eq_ignore_ascii_case(&own)).collect();
-        if own != name {
-            fields["also"] = json!((!also.is_empty()).then_some(also));
-        }
+        under_stored_name(&known, name, fields)
+    };
+    let listed = Vec::from_iter(listed.into_iter().map(named));
+    let mut names = BTreeSet::new();
+    let mut kept = BTreeMap::<String, Vec<String>>::new();
+    for (own, fields) in listed {
         for field in fill_in(registry.devices.entry(own.clone()).or_default(), &fields) {
             kept.entry(field).or_default().push(own.clone());
         }

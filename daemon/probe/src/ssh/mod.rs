@@ -130,7 +130,7 @@ async fn call(
     child::run(ssh, limit, OUTPUT_BYTES_MAX).await
 }
 
-/// Why there was no login. The server's banner stands among ssh's messages and may hold any words,
+/// Explains a failed login. The server's banner is among ssh's messages and may hold any words,
 /// so the messages count only if ssh itself has failed.
 fn why_not(ended: &Ended) -> Miss {
     let printed = ended.output.trim();

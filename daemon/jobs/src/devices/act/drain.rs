@@ -37,6 +37,9 @@ pub(crate) struct Seat {
     /// The jobs that `squeue` lists there. A member of an older version counts none.
     #[serde(default)]
     jobs: u64,
+    /// The failure of `squeue`, after which only the word can show jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue_error: Option<String>,
 }
 
 impl Seat {
@@ -71,6 +74,7 @@ pub(crate) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, M
         has_reason: reason.is_some(),
         foreign_reason: reason.filter(|text| slurm::drain_job(text).is_none()).map(str::to_owned),
         jobs: found.value(&Check::Jobs).as_u64().unwrap_or(0),
+        queue_error: found.misses().next().map(|miss| miss.why.clone()),
         state,
     })
 }
@@ -135,8 +139,9 @@ pub(crate) async fn wait(
             Ok(seat) if !seat.has_reason => {
                 return Err(JobError::Declined("somebody has taken its drain back".to_owned()));
             }
-            Ok(seat) if !seat.has_jobs() => return machine.go_on(),
-            Ok(seat) => format!("Slurm still has jobs there ({})", seat.state),
+            Ok(seat) if seat.has_jobs() => format!("Slurm still has jobs there ({})", seat.state),
+            Ok(Seat { queue_error: Some(why), .. }) => why,
+            Ok(_) => return machine.go_on(),
             Err(miss) => miss.why,
         };
         go_on()?;

@@ -96,25 +96,12 @@ pub(crate) struct Machine<'a> {
     /// The device.
     pub device: &'a Device,
     term: u64,
-    began_us: u64,
 }
 
 impl<'a> Machine<'a> {
     /// For one run of the job's function.
     pub fn new(run: &'a Run, registry: &'a Registry, call: &'a Call, device: &'a Device) -> Self {
-        Machine {
-            run,
-            registry,
-            call,
-            device,
-            term: run.world().master().1,
-            began_us: run.world().clock_us(),
-        }
-    }
-
-    /// Seconds since this run of the job's function began.
-    pub fn age_s(&self) -> u64 {
-        self.run.world().clock_us().saturating_sub(self.began_us) / 1_000_000
+        Machine { run, registry, call, device, term: run.world().master().1 }
     }
 
     /// The device's own name.

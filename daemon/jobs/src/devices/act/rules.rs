@@ -99,7 +99,7 @@ async fn check_free(machine: &Machine<'_>) -> Result<(), JobError> {
     decline_if(in_use(machine).await?.map(|why| format!("{why}; see `busy`, `drain`")))
 }
 
-/// Why the machine is not known to be free.
+/// The objection, unless the machine is known to be free.
 pub(crate) async fn in_use(machine: &Machine<'_>) -> Result<Option<String>, JobError> {
     let Machine { run, registry, call, device, .. } = machine;
     let ends_work = match &call.verb {
@@ -120,17 +120,18 @@ pub(crate) async fn in_use(machine: &Machine<'_>) -> Result<Option<String>, JobE
         Some(format!("it is in use: {check} {count}"))
     };
     let is_up = seen.state == Some(DeviceState::Up);
+    let without_slurm = |why: &str| match has_scheduler && !seen.value(&Check::Jobs).is_u64() {
+        true => Some(format!("it may be in use: no login counts its jobs, and {why}")),
+        false => counted(Check::Jobs),
+    };
     let of_jobs = match drain::ask(machine, 0).await {
         // Slurm goes on showing the jobs of a hung machine.
         Ok(seat) if slurm::is_not_responding(&seat.state) && !is_up => None,
         Ok(seat) if seat.has_jobs() => {
             Some(format!("it is in use: Slurm has jobs there ({})", seat.state))
         }
-        Ok(_) => None,
-        Err(miss) if has_scheduler && !seen.value(&Check::Jobs).is_u64() => {
-            Some(format!("it may be in use: no login counts its jobs, and {}", miss.why))
-        }
-        Err(_) => counted(Check::Jobs),
+        Ok(seat) => seat.queue_error.and_then(|why| without_slurm(&why)),
+        Err(miss) => without_slurm(&miss.why),
     };
     Ok(of_jobs.or(counted(Check::Users)))
 }
@@ -178,7 +179,8 @@ pub(crate) async fn gate(machine: &Machine<'_>) -> Result<u32, JobError> {
     wait_for_bmc(machine).await?;
     check_permit(machine)?;
     members::take_turn(machine).await?;
-    if !machine.job()?.has_acted() && machine.age_s() >= FREE_FOR_S {
+    let job = machine.job()?;
+    if !job.has_acted() && machine.now_s() >= job.submitted_us / 1_000_000 + FREE_FOR_S {
         check_free(machine).await?;
     }
     let actor = machine.actor().await?;
