@@ -118,7 +118,7 @@ impl Simulation {
         let jump = self.rng.below(2 * TEN_YEARS_US as u64) as i64 - TEN_YEARS_US;
         let drift_ppm = self.rng.below(20_000) as i64 - 10_000;
         self.counts.fault("clock jump and drift");
-        self.machines[at].drift_ppm = drift_ppm;
+        self.set_drift(at, drift_ppm);
         if self.settings.clock_jumps {
             self.machines[at].wall_offset_us = jump;
             self.trace_of(at, || format!("its wall clock is {jump} µs off"));

@@ -57,7 +57,9 @@ pub(super) struct Machine {
     /// How far the wall clock is off.
     pub(super) wall_offset_us: i64,
     /// How much faster than true time the monotonic clock runs, in parts per million.
-    pub(super) drift_ppm: i64,
+    drift_ppm: i64,
+    /// The true time and the monotonic clock at the last change of the drift.
+    drift_since_us: (u64, u64),
     /// What the disk must still hold after a stop.
     pub(super) promised: u64,
     /// The log was written since the power was last cut: rot in what it promised is found. Before,
@@ -102,6 +104,7 @@ impl Machine {
             last_stop: Stop::Kill,
             wall_offset_us: 0,
             drift_ppm: 0,
+            drift_since_us: (0, 0),
             promised: 0,
             written: false,
             upgraded: false,
@@ -128,8 +131,16 @@ impl Machine {
 impl Simulation {
     /// A machine's monotonic clock.
     pub(super) fn clock_us(&self, at: usize) -> u64 {
-        let drift = self.machines[at].drift_ppm;
-        (self.now_us as i64 + self.now_us as i64 * drift / 1_000_000) as u64
+        let machine = &self.machines[at];
+        let (true_us, clock_us) = machine.drift_since_us;
+        let rate_ppm = (1_000_000 + machine.drift_ppm) as u64;
+        clock_us + (self.now_us - true_us) * rate_ppm / 1_000_000
+    }
+
+    /// Changes the rate of a monotonic clock, which goes on from its present value.
+    pub(super) fn set_drift(&mut self, at: usize, drift_ppm: i64) {
+        self.machines[at].drift_since_us = (self.now_us, self.clock_us(at));
+        self.machines[at].drift_ppm = drift_ppm;
     }
 
     /// A machine's wall clock.

@@ -505,8 +505,10 @@ impl Simulation {
             client.stop();
         }
         for at in 0..self.machines.len() {
+            self.set_drift(at, 0);
             let machine = &mut self.machines[at];
-            (machine.write_us, machine.paused_until_us, machine.drift_ppm) = (200, 0, 0);
+            machine.write_us = 200;
+            machine.paused_until_us = 0;
             machine.hangs_until_us = 0;
             machine.disk.limit_bytes(None);
             self.dies(at, "the power is cut for the last time", Some(Stop::LoseAll));
