@@ -31,8 +31,9 @@ fn a_dry_run_of_any_act_is_refused_or_sends_nothing() {
     };
     let previews = [acts("t1"), acts("all")].concat();
     let all = tiebeam_jobs::JOBS.iter().map(|job| &job.declaration);
-    // The dry run of an update is its plan, which the system tests try against BMCs with firmware.
-    for declared in all.filter(|declared| declared.name != "firmware_update") {
+    // The system tests try these dry runs against BMCs with firmware.
+    let of_firmware = ["firmware_image_load", "firmware_update"];
+    for declared in all.filter(|declared| !of_firmware.contains(&declared.name)) {
         if declared.kind == Kind::Act && previews.iter().all(|(job, _)| *job != declared.name) {
             let refusal = dry(declared.name, &declared.example_values()[0]);
             has(&refusal, RpcError::not_in_this_version("dry_run").to_json());
