@@ -1,5 +1,5 @@
 //! The TLS of a client that trusts one authority: the one piece that [`crate::wire`] and
-//! [`crate::door`] connect with.
+//! [`crate::raw_connection`] connect with.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
