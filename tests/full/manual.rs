@@ -83,6 +83,9 @@ fn read(directive: &str) -> Read {
     }
 }
 
+/// The options with which `tests/run` builds.
+const TEST_BUILD: &str = "--workspace --profile quick --features tiebeamd/crash-points";
+
 /// Machines and a workstation.
 struct World {
     machines: Vec<Machine>,
@@ -137,6 +140,8 @@ impl World {
             }
             "checkout" => {
                 let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+                // The machines get the tests' own programs, and a release build takes ten minutes.
+                let script = script.replace("--release", TEST_BUILD);
                 let mut shell = command("sh", &["-c", &script]);
                 // Cargo sets these for tests, and ring's build script watches them. With them, all
                 // that needs TLS would be built again here, and once more afterwards.
