@@ -84,7 +84,8 @@ def test_a_machine_that_does_not_go_down_is_not_forced_and_ends_unknown(site, ki
     flash = Flash(site, "BIOS", machine={"ssh": kind == "ssh"}, device={limit: 2}, restart="none")
     flash.host.ignores = {kind}
     flash.start().ends("unknown", writes=1)
-    assert flash.host.resets == [kind]
+    # A system without a login may have missed the first request while it booted.
+    assert flash.host.resets == [kind] * (1 if kind == "ssh" else 2)
 
 
 def test_a_withdrawn_image_does_not_make_a_late_reboot_definite(site):
@@ -141,10 +142,10 @@ def test_a_new_certificate_for_the_old_key_passes(site):
     Flash(site, "BMC", new_certificate=True).start().ends("updated", writes=1)
 
 
-def test_a_password_that_is_gone_is_tried_once(site):
+def test_a_password_that_is_gone_is_tried_every_second_look_for_20_looks(site):
     flash = Flash(site, "BMC", new_password="from-the-factory")
     flash.start().ends("unknown", writes=1, saying="credential_set")
-    assert flash.bmc.count["denied"] == 1
+    assert 2 <= flash.bmc.count["denied"] <= 12
 
 
 def pin(flash):

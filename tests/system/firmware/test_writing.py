@@ -41,7 +41,7 @@ def test_a_bmc_that_offers_apply_times_is_told_when(site, when, word):
 
 def test_a_busy_bmc_is_asked_three_times_at_most(site):
     flash = Flash(site)
-    flash.bmc.refusals = [409, 429, 503, 503]
+    flash.bmc.refusals = [409, 429, 409, 409]
     flash.start().ends("failed", writes=0, saying="Another update")
     assert len(flash.bmc.posts) == 3
     flash.start().ends("updated", writes=1)

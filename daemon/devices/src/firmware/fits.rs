@@ -111,10 +111,15 @@ impl Fits {
     }
 
     /// Whether each names models, and none of the other's.
-    pub fn is_for_other_models(&self, other: &Fits) -> bool {
+    fn is_for_other_models(&self, other: &Fits) -> bool {
         let own = &self.models;
         let theirs = &other.models;
         !own.is_empty() && !theirs.is_empty() && !meet(own, theirs) && !meet(theirs, own)
+    }
+
+    /// Whether both have one id, and other models. An iDRAC then needs both images.
+    pub fn differs_by_model_alone(&self, other: &Fits) -> bool {
+        meet(&self.ids, &other.ids) && self.is_for_other_models(other)
     }
 
     /// Whether both are for the same things.

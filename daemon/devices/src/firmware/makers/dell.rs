@@ -17,6 +17,8 @@ enum Idrac {
     V10,
 }
 
+pub const IDRAC_9: &dyn Profile = &Idrac::V9;
+
 pub fn recognise(resources: Resources<'_>) -> Option<&'static dyn Profile> {
     if !resources.is_made_by("Dell") && !resources.manufacturer_begins("Dell") {
         return None;

@@ -150,11 +150,24 @@ pub trait Profile: Sync {
     }
 }
 
+/// An iDRAC or an OpenBMC under another brand is not recognised, so this reads their items, too.
 struct PlainRedfish;
 
 impl Profile for PlainRedfish {
     fn name(&self) -> &'static str {
         "Redfish"
+    }
+
+    fn is_worth_reading(&self, id: &str, all: &[&str]) -> bool {
+        dell::IDRAC_9.is_worth_reading(id, all)
+    }
+
+    fn describe_item(&self, resource: &Value, item: &mut Item) {
+        dell::IDRAC_9.describe_item(resource, item);
+    }
+
+    fn spare_items(&self, manager: &Value, items: &[(String, Value)]) -> Vec<String> {
+        openbmc::PROFILE.spare_items(manager, items)
     }
 }
 

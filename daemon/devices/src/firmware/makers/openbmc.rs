@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 struct OpenBmc;
 
+pub const PROFILE: &dyn Profile = &OpenBmc;
+
 pub fn recognise(resources: Resources<'_>) -> Option<&'static dyn Profile> {
     let is_bmcweb = resources.manager["Model"] == "OpenBmc"
         || resources.manager_path().is_some_and(|path| id_of(&path) == "bmc");

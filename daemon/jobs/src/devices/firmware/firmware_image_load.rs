@@ -184,7 +184,7 @@ fn known_as<'a>(
     }
     // One package may describe one file for several targets.
     let same = stored.iter().filter(|(other_name, other)| {
-        has_file(other) && (*other_name == name || !other.fits.is_for_other_models(&image.fits))
+        has_file(other) && (*other_name == name || !other.fits.differs_by_model_alone(&image.fits))
     });
     let twin =
         || stored.iter().chain(added).find(|(_, other)| *other == image || other.is_twin(image));
