@@ -56,9 +56,10 @@ def peak_kib(pid):
 
 def children(pid):
     found = []
-    with contextlib.suppress(OSError):
-        for listing in Path(f"/proc/{pid}/task").glob("*/children"):
-            found += listing.read_text().split()
+    for status in Path("/proc").glob("[0-9]*/status"):
+        with contextlib.suppress(OSError):
+            if f"\nPPid:\t{pid}\n" in status.read_text():
+                found.append(status.parent.name)
     # Until its exec, a child has the daemon's memory and command line.
     return [child for child in found if command_line(child) != command_line(pid)]
 
@@ -95,5 +96,6 @@ def test_a_catalog_of_50_mb_gives_the_20_packages_that_fit(tmp_path):
         print(f"loader: peak {loader / 1024:.0f} MiB, sampled every 20 ms")
         loaded = site.cluster.result(job).check().output
     assert sorted(loaded["added"]) == sorted(package.image for package in good)
+    assert 0 < loader < 100 * 1024
     [refused] = loaded["refused"]
     assert bad.file in refused and loaded["skipped"] == 4980
