@@ -3,6 +3,7 @@
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use serde_json::{Value, json};
 use tiebeam_testkit::eventually;
+use tiebeam_tests::os_user::allow_socket_login;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode, Wire};
 
@@ -144,6 +145,7 @@ fn a_certificate_without_its_issuer_is_taken_and_is_a_problem_until_the_issuer_i
     let authority = Authority::new();
     let (cert, key) = authority.for_node(&node);
     // The unix socket works whichever certificate is served.
+    allow_socket_login(&node);
     let mut socket = Wire::unix(&node.socket()).expect("a connection");
     let problems = || {
         let mut socket = Wire::unix(&node.socket()).expect("a connection");
@@ -167,6 +169,7 @@ fn a_certificate_without_its_issuer_is_taken_and_is_a_problem_until_the_issuer_i
 fn client_certificates_log_in_are_optional_or_required() {
     let node = TestNode::start(Options::default());
     node.user("alice", 1201, "exausers");
+    allow_socket_login(&node);
     let cluster = node.output("cluster_info", json!({}))["id"].as_str().expect("an id").to_owned();
     let authority = Authority::of(&node);
     let uri = |text: String| vec![SanType::URI(text.try_into().expect("a URI"))];

@@ -190,6 +190,7 @@ fn everyday_commands_work() {
     ends(&shell, &["wait", &id], 0);
     ends(&shell, &["config", "rollback", "1", "--yes"], 0);
     assert_eq!(node.output("config_get", json!({"path": "app"})), json!({}));
+    tiebeam_tests::os_user::allow_socket_login(&node);
     let socket = node.socket().display().to_string();
     let mut by_socket = command(client_program(), &["--socket", &socket, "exec", "db_list"]);
     by_socket.env_clear().env("HOME", &node.folder);

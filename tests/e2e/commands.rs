@@ -6,25 +6,17 @@ mod output;
 pub mod process_tree;
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Uid, User};
+use nix::unistd::Uid;
 use process_tree::{FAMILY, FAMILY_SIZE, Mark};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_testkit::eventually;
+use tiebeam_tests::os_user::command_user;
 use tiebeam_tests::{Options, TestNode};
 
 /// Commands that are begun side by side.
 const COMMANDS: usize = 30;
-
-/// The user that commands run as: nobody, or who runs the tests if that is not root.
-fn command_user() -> String {
-    let own = Uid::effective();
-    if own.is_root() {
-        return "nobody".to_owned();
-    }
-    User::from_uid(own).ok().flatten().map_or_else(|| own.to_string(), |user| user.name)
-}
 
 /// A node that runs `/bin/sh` and nothing else.
 fn start() -> TestNode {

@@ -37,6 +37,9 @@ fn dev_runs_a_command_against_a_cluster_and_ends_with_its_status() {
 
 #[test]
 fn dev_brings_three_nodes_up_and_starts_them_again() {
+    if !tiebeam_tests::need("dev with three nodes", &["curl", "--version"]) {
+        return;
+    }
     let (address, folder) = own_place();
     // A port of its own: the addresses behind this one may be those of other tests.
     let listen = format!("{}:20009", address.ip());

@@ -10,6 +10,7 @@ pub mod crash;
 pub mod failover;
 pub mod net;
 pub mod node;
+pub mod os_user;
 pub mod prerequisites;
 pub mod program;
 pub mod raw_connection;

@@ -4,6 +4,7 @@
 //! stopped when it is dropped: SIGTERM to its process id, then SIGKILL. The folder goes with it,
 //! unless the test failed; then its path and the end of the node's log are printed.
 
+use crate::os_user::command_user;
 use crate::program::{Ended, command_of, run, tiebeamd_command};
 use crate::wire::{Login, Reply, Wire};
 use nix::sys::signal::{Signal, kill};
@@ -65,7 +66,7 @@ pub fn may_sleep() -> Options {
     Options::default()
         .set("exec.enabled", "true")
         .set("exec.allow", "/bin/sleep,/bin/cat")
-        .set("exec.users", "nobody,root")
+        .set("exec.users", &format!("{},root", command_user()))
 }
 
 /// Reads a gauge or counter from the node's `/metrics`.

@@ -1,7 +1,6 @@
 //! Commands on three nodes while daemons die: each ends once, and its result is there.
 
 use super::follower;
-use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,15 +8,7 @@ use std::time::{Duration, Instant};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::Options;
 use tiebeam_tests::cluster::TestCluster;
-
-/// The user that commands run as: nobody, or who runs the tests if that is not root.
-fn command_user() -> String {
-    let own = Uid::effective();
-    if own.is_root() {
-        return "nobody".to_owned();
-    }
-    User::from_uid(own).ok().flatten().map_or_else(|| own.to_string(), |user| user.name)
-}
+use tiebeam_tests::os_user::command_user;
 
 /// Three nodes that run `/bin/sh` for whoever asks.
 pub(super) fn start() -> TestCluster {

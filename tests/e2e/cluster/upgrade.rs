@@ -54,7 +54,7 @@ fn is_still_old(cluster: &TestCluster, number: usize) {
 }
 
 #[test]
-#[ignore = "needs a build of the next version; the group `cluster` of tests/run makes it"]
+#[ignore = "needs a build of the next version; the group `upgrade` of tests/run makes it"]
 fn the_level_rises_when_the_last_member_is_upgraded() {
     let next = next_program();
     let mut cluster = TestCluster::start(3, &Options::default());

@@ -18,7 +18,7 @@ fn node() -> TestNode {
         .set("log.level", "debug")
         .set("exec.enabled", "true")
         .set("exec.allow", "/bin/sleep,/bin/true,/bin/false")
-        .set("exec.users", "root,nobody");
+        .set("exec.users", &tiebeam_tests::os_user::command_user());
     TestNode::start(options)
 }
 

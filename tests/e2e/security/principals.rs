@@ -168,10 +168,14 @@ fn gather_before(node: &TestNode, front: &TestNode) -> (Vec<Person>, Option<Rela
         moves: title == "disabled",
         ..person(title, "", Rank::BadLogin, login)
     }));
-    set_root_password(node);
+    let has_root = need("security: the user root", &["sh", "-c", "[ $(id -u) = 0 ]"]);
+    if has_root {
+        set_root_password(node);
+    }
     for (number, (title, user, rank)) in GROUPS.into_iter().enumerate() {
         let login = match user {
-            "root" => Login::basic("root", &node.password),
+            "root" if has_root => Login::basic("root", &node.password),
+            "root" => continue,
             user => node.user(user, 2000 + number as u32, title),
         };
         people.push(person(title, user, rank, login));
@@ -179,8 +183,10 @@ fn gather_before(node: &TestNode, front: &TestNode) -> (Vec<Person>, Option<Rela
     let token = token(node, "u_exaadm", 3600);
     people.push(person("bearer", "u_exaadm", Rank::Administrator, Login::Bearer(token)));
     people.extend(holders(node, front, &door));
-    let way = Way::Unix(front.socket());
-    people.push(Person { way, ..person("unix:0", "root", Rank::Root, Login::None) });
+    if has_root {
+        let way = Way::Unix(front.socket());
+        people.push(Person { way, ..person("unix:0", "root", Rank::Root, Login::None) });
+    }
     let relay = Relay::start(front);
     if let Some(relay) = &relay {
         let way = Way::Relay(relay.address);

@@ -24,7 +24,7 @@ impl Stage {
         let options = Options::default()
             .set("exec.enabled", "true")
             .set("exec.allow", "/bin/sleep")
-            .set("exec.users", "nobody");
+            .set("exec.users", &tiebeam_tests::os_user::command_user());
         let node = TestNode::start(options);
         let alice = node.user("alice", 3001, "exausers");
         let bob = node.user("bob", 3002, "exadbadm");

@@ -10,7 +10,6 @@ mod logins;
 mod machines;
 mod masters;
 
-use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tiebeam_proto::time::Time;
@@ -165,12 +164,11 @@ pub fn told(cluster: &TestCluster, params: Value, facts: &[&[&str]]) -> Story {
 
 /// Nodes that run `/bin/sh`, and that do not elect another master because the machine is busy.
 pub fn options() -> Options {
-    let own = User::from_uid(Uid::effective()).ok().flatten().filter(|user| !user.uid.is_root());
     Options::default()
         .set("raft.election_ticks", "60")
         .set("exec.enabled", "true")
         .set("exec.allow", "/bin/sh")
-        .set("exec.users", own.as_ref().map_or("nobody", |user| &user.name))
+        .set("exec.users", &tiebeam_tests::os_user::command_user())
 }
 
 /// A cluster whose nodes are killed at the end: the last one to stop would wait long for a master.
