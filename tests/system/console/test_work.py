@@ -88,6 +88,71 @@ def test_a_preview_is_stale_only_after_a_change_of_its_own_place(page, cluster):
     assert cluster.client.config_get("app/seats") == 2
 
 
+@pytest.mark.parametrize(("typed", "warns"), [("1234e567", False), ("81234e5", True)])
+def test_a_form_reads_a_commit_id_as_the_command_line_does(page, cluster, typed, warns):
+    warning = f"{typed} is read as a string"
+    printed = cluster.cli("exec", "config_set", "path:", "app/by-shell", "value:", typed)
+    assert (warning in printed.stderr) == warns
+    visit(page, "start/config_set?path=app/by-form")
+    fill(page, value=typed)
+    button(page, "Preview").click()
+    expect(page.locator("ins")).to_have_text(f'"{typed}"')
+    expect(page.locator("#job-form .notice")).to_contain_text([warning] if warns else [])
+    button(page, "Start").click()
+    shown_job(page, "ok")
+    assert [cluster.client.config_get(f"app/by-{way}") for way in ("form", "shell")] == [typed] * 2
+
+
+def test_a_form_refuses_duplicate_keys_and_takes_a_map_in_yaml(page, cluster):
+    visit(page, "start/config_set?path=app/listener")
+    fill(page, value='{"port":80,"port":81}')
+    button(page, "Preview").click()
+    expect(page.get_by_role("alert")).to_contain_text(re.compile(r"value.*\bport\b"))
+    expect(page.get_by_label("value", exact=True)).to_have_attribute("aria-invalid", "true")
+    expect(button(page, "Start")).to_be_hidden()
+    fill(page, value="port: 80")
+    button(page, "Preview").click()
+    expect(page.locator("#job-form .notice")).to_contain_text("write a map in braces")
+    fill(page, value="{port: 80}")
+    preview_and_start(page)
+    assert cluster.client.config_get("app/listener") == {"port": 80}
+
+
+def test_the_keys_of_one_and_two_dots_have_their_own_pages(page, cluster):
+    cluster.client.config_set("app/dots", {".": "here", "..": "above", "kept": 1})
+    for key, value in ((".", "here"), ("..", "above")):
+        visit(page, "config/app/dots")
+        button(page.locator("tbody"), key).click()
+        page.reload()
+        expect(page.locator("h1")).to_have_text(f"Configuration / app / dots / {key}")
+        expect(row(page, "Edit")).to_contain_text(f'"{value}"')
+        button(page, "Delete").click()
+        expect(page.get_by_label("path", exact=True)).to_have_value(f"app/dots/{key}")
+        preview_and_start(page)
+    assert cluster.client.config_get("app/dots") == {"kept": 1}
+
+
+def test_a_map_with_the_key_secret_is_plain_data(page, cluster):
+    job = cluster.client.config_set("app/volume", {"secret": "tls-of-the-shop"}).job_id
+    visit(page, "config/app/volume")
+    expect(row(page, "Edit").locator("td")).to_contain_text(["secret", '"tls-of-the-shop"'])
+    visit(page, f"jobs/{job}")
+    button(page, "Run again").click()
+    expect(page.get_by_label("value", exact=True)).to_have_value('{"secret":"tls-of-the-shop"}')
+    expect(page.locator("#job-form .notice")).to_have_count(0)
+
+
+@pytest.mark.parametrize("values", [["80", "no", 1e-7], [" padded "]], ids=["words", "blanks"])
+def test_edit_keeps_a_value_as_it_is(page, cluster, values):
+    for value in values:
+        cluster.client.config_set("app/unchanged", value)
+        visit(page, "config/app/unchanged")
+        button(page, "Edit").click()
+        fill(page, path="app/copied")
+        preview_and_start(page)
+        assert cluster.client.config_get("app/copied") == value
+
+
 def test_a_form_marks_the_wrong_field_and_keeps_a_password_out_of_addresses(page, cluster):
     visit(page, "start/user_create?username=dora&userid=many&group=exausers&password=planted")
     expect(page.locator("main [type=password]")).to_have_value("")
