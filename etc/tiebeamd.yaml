@@ -117,6 +117,11 @@
   # (needs a restart; TIEBEAMD_PEER_LISTEN)
 #  listen: null
 
+  # NODE=HOST:PORT of members that have moved, for when no master is left who could run
+  # node_modify. Take the entries out again once the configuration has the new addresses.
+  # (needs a restart; TIEBEAMD_PEER_ADDRESSES)
+#  addresses: []
+
 #raft:
   # One tick of the replicated log in milliseconds. The same on all members.
   # (needs a restart; TIEBEAMD_RAFT_TICK_MS)

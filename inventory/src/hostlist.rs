@@ -34,7 +34,8 @@ fn too_many() -> String {
 }
 
 fn expand_item(mut rest: &str, room: usize) -> Result<Vec<String>, String> {
-    let mut names = vec![String::new()];
+    let mut groups: Vec<Vec<String>> = Vec::new();
+    let (mut count, mut bytes) = (1, 0);
     while !rest.is_empty() {
         let (parts, after) = match rest.strip_prefix('[') {
             Some(open) => {
@@ -46,13 +47,22 @@ fn expand_item(mut rest: &str, room: usize) -> Result<Vec<String>, String> {
                 (vec![text.to_owned()], after)
             }
         };
-        if names.len() * parts.len() > room || names[0].len() + parts[0].len() > NAME_BYTES_MAX {
+        count *= parts.len();
+        bytes += parts[0].len();
+        if count > room || bytes > NAME_BYTES_MAX {
             return Err(too_many());
         }
-        let longer = names.iter().flat_map(|a| parts.iter().map(move |b| format!("{a}{b}")));
-        (names, rest) = (longer.collect(), after);
+        // Each group copies all names once, so constant parts join the group before them.
+        match (groups.last_mut(), &parts[..]) {
+            (Some(last), [only]) if last.len() == 1 => last[0].push_str(only),
+            _ => groups.push(parts),
+        }
+        rest = after;
     }
-    Ok(names)
+    let extend = |names: Vec<String>, parts: &Vec<String>| {
+        names.iter().flat_map(|a| parts.iter().map(move |b| format!("{a}{b}"))).collect()
+    };
+    Ok(groups.iter().fold(vec![String::new()], extend))
 }
 
 /// The numbers of `01-03,7,10-20/5`, each as wide as the first of its range.

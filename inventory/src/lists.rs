@@ -58,7 +58,9 @@ pub fn genders(words: &[&str], builder: &mut Builder) -> Step {
         }
     };
     let names = builder.expand(list)?;
-    builder.check_room(names.len() * attributes.len())?;
+    // An attribute takes at least its quotes and a separator, and a label twice as many.
+    let quotes = 2 * attributes.split(',').count() + 2 * attributes.matches('=').count();
+    builder.check_room(names.len() * (attributes.len() + quotes))?;
     for name in names {
         builder.device(&name)?;
         let mut labels = BTreeSet::new();

@@ -17,6 +17,23 @@ use std::fmt;
 /// What an object counts among the values.
 const OBJECT_WEIGHT: usize = 4;
 
+/// About the bytes that a value takes in memory. A short text can hold many values.
+pub fn weight(value: &Value) -> usize {
+    const VALUE_BYTES: usize = size_of::<Value>();
+    match value {
+        Value::String(text) => VALUE_BYTES + text.len(),
+        Value::Array(items) => VALUE_BYTES + items.iter().map(weight).sum::<usize>(),
+        Value::Object(members) => weight_of_members(members),
+        Value::Null | Value::Bool(_) | Value::Number(_) => VALUE_BYTES,
+    }
+}
+
+/// The [`weight`] of an object.
+pub fn weight_of_members(members: &Map<String, Value>) -> usize {
+    const OBJECT_BYTES: usize = 600;
+    OBJECT_BYTES + members.iter().map(|(name, value)| name.len() + weight(value)).sum::<usize>()
+}
+
 /// Why a body is not a JSON value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason} at byte {at}")]

@@ -55,3 +55,23 @@ pub const EVENTS_MAX: usize = 100_000;
 pub const CONFIG_LIMITS: (usize, usize, usize) = (64 << 10, 4 << 20, 32);
 /// Bytes of a hold's reason: each device's entry has a copy.
 pub const HOLD_WHY_BYTES_MAX: usize = 200;
+/// Bytes above the configuration's limit for holds, members and logins: a hold on every device.
+pub const CONFIG_RESERVE_BYTES: usize = 4 << 20;
+/// Bytes of the path of any value in a new change. A diff repeats the path for each value.
+pub const VALUE_PATH_BYTES_MAX: usize = 4096;
+/// Calls and answers up to this weight count towards no limit in bytes.
+pub const SMALL_CALL_BYTES: usize = 16 << 10;
+/// Weight of the large calls and answers that are open on a node: of one user, and of all.
+pub const OPEN_CALLS_BYTES_MAX: (usize, usize) = (64 << 20, 256 << 20);
+/// Weight of the parameters of jobs that wait for their time or their locks: of one user, and of
+/// all.
+pub const WAITING_JOBS_BYTES_MAX: (usize, usize) = (32 << 20, 128 << 20);
+/// Weight of the large parameters that reads of an ordinary user put into the history in an hour.
+/// A week of that is half of the history's default size.
+pub const READ_PARAMETERS_BYTES_PER_HOUR: usize = 64 << 20;
+/// Bytes of the selectors of all valid permits.
+pub const PERMITS_BYTES_MAX: usize = 8 << 20;
+/// Records that one `what_happened` reads.
+pub const RECORDS_READ_MAX: usize = 200_000;
+/// Changes that one question about a path passes over.
+pub const CHANGES_SCANNED_MAX: usize = 2_000_000;

@@ -171,6 +171,24 @@ pub fn read(text: &str) -> Result<Option<Node>, YamlError> {
     }
 }
 
+/// Reads one value as people type it on the command line and in the console. It is YAML if it
+/// begins with a bracket or a quote. Else one word is a plain scalar, and several are a text.
+///
+/// # Errors
+/// It begins like YAML, and is none.
+pub fn read_value(text: &str) -> Result<Node, YamlError> {
+    let scalar = |value| {
+        let content = Content::Scalar { value, text: text.to_owned() };
+        Node { place: Place { line: 1, column: 1 }, content }
+    };
+    // `{<` begins the name of a file on the command line.
+    if text.starts_with(['{', '[', '"', '\'']) && !text.starts_with("{<") {
+        return Ok(read(text)?.unwrap_or_else(|| scalar(Ok(Value::Null))));
+    }
+    let is_word = !text.is_empty() && !text.contains(char::is_whitespace);
+    Ok(scalar(if is_word { plain(text) } else { Ok(text.into()) }))
+}
+
 /// Reads a text that must be JSON.
 ///
 /// # Errors

@@ -202,6 +202,7 @@ fn seconds(time: Duration) -> String {
 fn limits() -> BTreeMap<&'static str, String> {
     let (value, tree, depth) = limits::CONFIG_LIMITS;
     let (longest, default) = limits::WAIT_SECONDS;
+    let both = |(user, all)| format!("{}, {}", bytes(user), bytes(all));
     BTreeMap::from([
         ("BODY_BYTES_MAX", bytes(limits::BODY_BYTES_MAX)),
         ("NESTING_MAX", limits::NESTING_MAX.to_string()),
@@ -228,6 +229,15 @@ fn limits() -> BTreeMap<&'static str, String> {
         ("LIVE_JOBS_MAX", limits::LIVE_JOBS_MAX.to_string()),
         ("REPLANS_MAX", limits::REPLANS_MAX.to_string()),
         ("EVENTS_MAX", limits::EVENTS_MAX.to_string()),
+        ("CONFIG_RESERVE_BYTES", bytes(limits::CONFIG_RESERVE_BYTES)),
+        ("VALUE_PATH_BYTES_MAX", bytes(limits::VALUE_PATH_BYTES_MAX)),
+        ("SMALL_CALL_BYTES", bytes(limits::SMALL_CALL_BYTES)),
+        ("OPEN_CALLS_BYTES_MAX", both(limits::OPEN_CALLS_BYTES_MAX)),
+        ("WAITING_JOBS_BYTES_MAX", both(limits::WAITING_JOBS_BYTES_MAX)),
+        ("READ_PARAMETERS_BYTES_PER_HOUR", bytes(limits::READ_PARAMETERS_BYTES_PER_HOUR)),
+        ("PERMITS_BYTES_MAX", bytes(limits::PERMITS_BYTES_MAX)),
+        ("RECORDS_READ_MAX", limits::RECORDS_READ_MAX.to_string()),
+        ("CHANGES_SCANNED_MAX", limits::CHANGES_SCANNED_MAX.to_string()),
         ("CONFIG_LIMITS", format!("{}, {}, {depth}", bytes(value), bytes(tree))),
     ])
 }

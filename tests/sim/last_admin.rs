@@ -51,8 +51,8 @@ impl World for Nowhere {
     fn derive(&self, _: &str, _: &str) -> DerivedSecret {
         DerivedSecret { hash: String::new(), nonce: String::new() }
     }
-    fn revisions(&self, _: Option<u64>, _: usize) -> Result<Vec<Arc<JobRecord>>, JobError> {
-        unasked()
+    fn first_job_of(&self, _: &str) -> u64 {
+        0
     }
     fn revision(&self, _: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
         unasked()
@@ -60,9 +60,6 @@ impl World for Nowhere {
     fn tree_at(&self, _: u64) -> Result<Tree, JobError> {
         // Before the second administrator was made: a rollback to it takes that one away.
         Ok(fixture::state().config)
-    }
-    fn records(&self, _: Time, _: i64) -> Later<Result<Vec<(u64, Seen)>, JobError>> {
-        Box::pin(std::future::ready(unasked()))
     }
     fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
         unasked()

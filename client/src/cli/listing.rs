@@ -25,6 +25,8 @@ pub enum Format {
 struct Listing {
     columns: Vec<String>,
     cells: Vec<Vec<String>>,
+    /// What the cells are made from.
+    rows: Vec<Value>,
     /// What the output has beside `rows`.
     rest: Map<String, Value>,
 }
@@ -39,6 +41,21 @@ fn cell(value: &Value) -> String {
         }
         other => other.to_string(),
     }
+}
+
+/// A cell of RFC 4180. A spreadsheet takes a text for a formula by its first sign, unless `'`
+/// stands before it.
+fn csv_cell(value: &Value) -> String {
+    let mut text = cell(value);
+    let is_formula =
+        text.starts_with(['\t', '\r']) || text.trim_start().starts_with(['=', '+', '-', '@']);
+    if is_formula && !value.is_number() {
+        text.insert(0, '\'');
+    }
+    if text.contains([',', '"', '\n', '\r']) {
+        return format!("\"{}\"", text.replace('"', "\"\""));
+    }
+    text
 }
 
 impl Listing {
@@ -70,7 +87,7 @@ impl Listing {
             .sort_by_key(|key| FIRST.iter().position(|first| first == key).unwrap_or(FIRST.len()));
         let cells =
             rows.iter().map(|row| columns.iter().map(|key| cell(&row[key])).collect()).collect();
-        Some(Listing { columns, cells, rest })
+        Some(Listing { columns, cells, rows, rest })
     }
 
     fn table(&self, screen: &Screen) -> String {
@@ -90,12 +107,10 @@ impl Listing {
     }
 
     fn csv(&self) -> String {
-        let quoted = |cell: &String| match cell.contains([',', '"', '\n', '\r']) {
-            true => format!("\"{}\"", cell.replace('"', "\"\"")),
-            false => cell.clone(),
-        };
-        let lines = [&self.columns].into_iter().chain(&self.cells).filter(|row| !row.is_empty());
-        lines.map(|row| Vec::from_iter(row.iter().map(quoted)).join(",") + "\n").collect()
+        let header = Vec::from_iter(self.columns.iter().map(|key| csv_cell(&json!(key))));
+        let line = |row: &Value| Vec::from_iter(self.columns.iter().map(|key| csv_cell(&row[key])));
+        let lines = [header].into_iter().chain(self.rows.iter().map(line));
+        lines.filter(|cells| !cells.is_empty()).map(|cells| cells.join(",") + "\n").collect()
     }
 
     /// A diff, a command's output and a tree of the configuration are no lists to a reader.
@@ -125,5 +140,24 @@ pub fn render(output: &Value, format: Option<Format>, screen: &Screen) -> Option
                 .map(|name| screen.line(name).into_owned() + "\n")
                 .collect(),
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_is_no_formula_and_a_number_stays() {
+        for (value, written) in [
+            (json!("=1+2"), "'=1+2"),
+            (json!(" @SUM(A1,A2)"), "\"' @SUM(A1,A2)\""),
+            (json!("\t+1"), "'\t+1"),
+            (json!(["-x"]), "'-x"),
+            (json!(-5), "-5"),
+            (json!("a=b"), "a=b"),
+        ] {
+            assert_eq!(csv_cell(&value), written);
+        }
     }
 }

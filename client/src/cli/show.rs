@@ -95,6 +95,8 @@ fn head(info: &Value, screen: &Screen) -> String {
     line("kind", text("kind"));
     line("user", text("user"));
     line("reason", text("reason"));
+    let not_before = info["scheduling"]["not_before"].as_str();
+    line("not_before", not_before.map(|time| screen.time(time)).unwrap_or_default());
     let request = &info["request"];
     let part = |key: &str| screen.line(request[key].as_str().unwrap_or_default()).into_owned();
     line("from", [part("peer"), part("protocol")].join(" ").trim().to_owned());

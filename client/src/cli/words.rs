@@ -20,7 +20,7 @@ use super::failure::Failure;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use tiebeam_proto::yaml::{self, Content, Node, Place};
+use tiebeam_proto::yaml::{self, Content, Node};
 
 /// A parameter's value.
 #[derive(Clone, Debug, PartialEq)]
@@ -191,32 +191,21 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<Given, Failure> {
         return Ok(Given::plain(Value::Null));
     }
     let text = words.join(" ");
-    let yaml = text.starts_with(['{', '[', '"', '\'']) && !text.starts_with("{<");
-    if yaml {
-        let node = yaml::read(&text).map_err(|error| {
-            Failure::usage_hint(
-                format!("the value of `{name}` is no YAML: {error}"),
-                "quote a text that begins with a bracket or quote: '\"[a\"'",
-            )
-        })?;
-        return Ok(node.map_or(Given::plain(Value::Null), |node| Given::of(node, text.into())));
-    }
-    Ok(scalar(text))
-}
-
-/// A plain scalar: null, boolean, number, else text.
-fn scalar(text: String) -> Given {
-    // Numbers and keywords are one word, and an empty word is the empty text.
-    let is_word = !text.is_empty() && !text.contains(char::is_whitespace);
-    let meaning = if is_word { yaml::plain(&text) } else { Ok(Value::String(text.clone())) };
-    let content = Content::Scalar { value: meaning.clone(), text: text.clone() };
-    let source =
-        Some((Node { place: Place { line: 1, column: 1 }, content }, text.as_str().into()));
-    let (value, wrong) = match meaning {
-        Ok(value) => (value, None),
-        Err(reason) => (Value::Null, Some(reason)),
+    let node = yaml::read_value(&text).map_err(|error| {
+        Failure::usage_hint(
+            format!("the value of `{name}` is no YAML: {error}"),
+            "quote a text that begins with a bracket or quote: '\"[a\"'",
+        )
+    })?;
+    let Content::Scalar { value, text: typed } = node.content.clone() else {
+        return Ok(Given::of(node, text.into()));
     };
-    Given { value, text: Some(text), source, wrong }
+    if typed != text {
+        return Ok(Given::of(node, text.into()));
+    }
+    // A bare word keeps its spelling, for a job that wants a text.
+    let given = Given::of(node, text.as_str().into());
+    Ok(Given { text: Some(text), wrong: value.err(), ..given })
 }
 
 /// Reads one YAML mapping.

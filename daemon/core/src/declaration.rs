@@ -162,8 +162,8 @@ pub enum Way {
 pub struct Principal<'a> {
     /// The user.
     pub user: &'a str,
-    /// Cluster time. State's own stands still while the cluster is idle, and permits expire.
-    pub clock_us: u64,
+    /// State's own clocks stand still while the cluster is idle, and permits expire.
+    pub now: crate::expiry::Now,
 }
 
 /// A job's declaration.

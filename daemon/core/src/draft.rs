@@ -93,7 +93,7 @@ impl Draft {
 
     /// Puts a value at `path`. `$sealed` may only come from [`tree::sealed`].
     pub fn set(&mut self, path: &Path, value: Value) -> Result<(), TreeError> {
-        self.config = self.config.set(path, &value, self.base.revision + 1)?;
+        self.config = self.base.set_within_limit(&self.config, path, &value)?;
         self.writes.push(Write::Set { path: path.as_str().to_owned(), value });
         Ok(())
     }

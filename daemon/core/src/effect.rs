@@ -126,6 +126,14 @@ impl Event {
             What::Node { .. } | What::Cluster { .. } | What::Master { .. } => "",
         }
     }
+
+    /// The id of the job that it is about; empty if it is about none.
+    pub fn job(&self) -> &str {
+        match &self.what {
+            What::Stage { job, .. } | What::Command { job, .. } | What::Config { job, .. } => job,
+            What::Node { .. } | What::Cluster { .. } | What::Master { .. } => "",
+        }
+    }
 }
 
 /// What the proposer of an entry is told once it is applied.

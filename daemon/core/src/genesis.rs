@@ -79,7 +79,7 @@ impl State {
             joining: false,
             since: 0,
         };
-        let admin = Credential { hash: Some(g.admin_hash.clone()), one_time: None };
+        let admin = Credential { hash: Some(g.admin_hash.clone()), ..Credential::default() };
         Ok(State {
             format: FORMAT,
             feature_level: FEATURE_LEVEL,

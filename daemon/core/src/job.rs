@@ -11,6 +11,9 @@ use tiebeam_proto::outcome::{IllegalMove, Move};
 use tiebeam_proto::record::{self, JobRecord, ResultRecord, Scheduling, Stages};
 use tiebeam_proto::{Outcome, ResultObject, Stage, time::Time};
 
+/// Time for which a secret in a result may be derived again.
+pub const DERIVED_US: u64 = 600 * 1_000_000;
+
 /// A job that is not yet in the history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {
@@ -41,6 +44,9 @@ pub struct Job {
     /// When the job may begin, if its deadline counts from then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<crate::start::Start>,
+    /// Whether the account that started the job has ended. Its name may be another's by now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_account_deleted: bool,
 }
 
 /// A command that has an intent.
@@ -148,6 +154,7 @@ impl Job {
             commands: Vec::new(),
             recorded: OrdMap::new(),
             start: s.start,
+            is_account_deleted: false,
         }
     }
 

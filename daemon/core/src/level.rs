@@ -26,8 +26,11 @@ pub const FIRMWARE: u32 = 6;
 pub const FEEDS: u32 = 7;
 /// From this level on devices and images have the fields for makers' PDUs and catalogs.
 pub const MAKERS: u32 = 8;
+/// From this level on rights end with their account and by the wall clock, holds and members have
+/// room in a full configuration, and a hand edit names its paths.
+pub const ACCOUNTS: u32 = 9;
 /// One level more than the newest: that of the build for tests of upgrades.
-pub const NEXT: u32 = MAKERS + 1;
+pub const NEXT: u32 = ACCOUNTS + 1;
 
 /// The newest feature level that this version supports. The feature `next-level` makes a build that
 /// stands for the next version, so that tests can upgrade to it. The shipped program has no such

@@ -10,6 +10,7 @@
 //! this crate's manifest bans the ways around that. Within apply a broken assumption panics: the
 //! node stops rather than diverge.
 
+pub mod account;
 pub mod act;
 pub mod admit;
 pub mod apply;
@@ -18,6 +19,7 @@ pub mod declaration;
 pub mod diff;
 pub mod draft;
 pub mod effect;
+pub mod expiry;
 pub mod feed;
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
@@ -31,6 +33,7 @@ pub mod path;
 pub mod permit;
 pub mod proposal;
 pub mod requests;
+pub mod room;
 pub mod schedule;
 pub mod schema;
 pub mod settings;

@@ -81,7 +81,7 @@ pub enum MemberStep {
 }
 
 /// A token that lets one node join. Its text is derived, never stored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct JoinToken {
     /// Hex SHA-256 of the token's secret.
     pub hash: String,
@@ -95,10 +95,20 @@ pub struct JoinToken {
     pub node: Option<u32>,
     /// Cluster time at which it ends.
     pub expires_us: u64,
+    /// The same by the wall clock. Apply sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<tiebeam_proto::time::Time>,
     /// SHA-256 of the public key of the node that was added by it: the answer to a join that got
     /// lost is given again, to that node alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_by: Option<String>,
+}
+
+impl JoinToken {
+    /// Whether the token has not expired.
+    pub fn is_valid(&self, now: crate::expiry::Now) -> bool {
+        now.is_before(self.expires_us, self.until)
+    }
 }
 
 impl MemberChange {

@@ -28,19 +28,25 @@ pub enum Notice {
         revision: u64,
         /// The name under which the edit is kept; `None` if the file was gone.
         kept: Option<String>,
+        /// The first paths whose values differ in the edit.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        paths: Vec<String>,
     },
 }
 
-/// Bytes of the name of a kept file.
-const NAME_BYTES_MAX: usize = 255;
+/// Bytes of the name of a kept file, and of each path of a hand edit.
+pub const NAME_BYTES_MAX: usize = 255;
+/// Paths that a hand edit names.
+pub const PATHS_MAX: usize = 8;
 
 impl Notice {
     /// Whether it holds no more than such a notice has to: it goes into the log.
     pub fn is_short(&self) -> bool {
         match self {
             Notice::Clock { .. } => true,
-            Notice::HandEdit { kept, .. } => {
-                kept.as_ref().is_none_or(|name| name.len() <= NAME_BYTES_MAX)
+            Notice::HandEdit { kept, paths, .. } => {
+                let mut names = kept.iter().chain(paths);
+                paths.len() <= PATHS_MAX && names.all(|name| name.len() <= NAME_BYTES_MAX)
             }
         }
     }
@@ -70,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_name_as_long_as_no_file_has_it_is_too_long() {
-        let edit = |kept| Notice::HandEdit { node: 11, revision: 4, kept };
+        let edit = |kept| Notice::HandEdit { node: 11, revision: 4, kept, paths: Vec::new() };
         assert!(edit(None).is_short() && edit(Some("e".repeat(255))).is_short());
         assert!(!edit(Some("e".repeat(256))).is_short());
         assert!(Notice::Clock { node: 11, off_s: Some(i64::MAX), right: false }.is_short());

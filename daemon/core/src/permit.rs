@@ -5,6 +5,7 @@
 //! of them still holds, and counts its uses, so two masters cannot spend one use twice.
 
 use crate::act::Scope;
+use crate::expiry::Now;
 use crate::state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,7 @@ pub struct Permit {
     pub by: String,
     /// Cluster time of its end. In a plan: the microseconds that it lasts.
     pub expires_us: Option<u64>,
-    /// The same by the wall clock, for display.
+    /// The same by the wall clock.
     pub until: Option<Time>,
     /// Devices that may still be acted on.
     pub uses: Option<u64>,
@@ -67,8 +68,8 @@ impl Permits {
 
 impl Permit {
     /// Whether the permit is neither expired nor used up.
-    pub fn is_valid(&self, clock_us: u64) -> bool {
-        self.uses != Some(0) && self.expires_us.is_none_or(|end| clock_us < end)
+    pub fn is_valid(&self, now: Now) -> bool {
+        self.uses != Some(0) && self.expires_us.is_none_or(|end| now.is_before(end, self.until))
     }
 
     /// The section and the name of the holder's entry.
@@ -87,27 +88,29 @@ impl State {
     pub fn permits_of<'a>(
         &'a self,
         user: &str,
-        clock_us: u64,
+        now: Now,
     ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
         let is_held = move |permit: &Permit| match permit.holder() {
             ["groups", group] => self.is_in_any(user, &[group]),
             [_, name] => name == user,
         };
-        self.permits.issued.iter().filter(move |(_, one)| one.is_valid(clock_us) && is_held(one))
+        self.permits.issued.iter().filter(move |(_, one)| one.is_valid(now) && is_held(one))
     }
 
     /// The permit that allows a call. One without a count comes first, which saves the others.
     pub(crate) fn permit_for(&self, user: &str, scope: &Scope) -> Option<u64> {
-        let covering = self.permits_of(user, self.clock_us);
+        let covering = self.permits_of(user, self.now());
         let covering = covering.filter(|(id, _)| scope.permits.contains(id));
         scope.paid.or(covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id))
     }
 
     /// Drops the permits that have ended. A later user of the same name must not inherit one.
     pub(crate) fn forget_permits(&mut self) {
+        // A wall clock that is ahead for a moment must not destroy a permit.
+        let now = Now::of_cluster_time(self.clock_us);
         let ended = self.permits.issued.iter().filter(|(_, permit)| {
             let has_holder = self.config.at(&permit.holder()).is_some();
-            !(permit.is_valid(self.clock_us) && has_holder && self.is_issuer(&permit.by))
+            !(permit.is_valid(now) && has_holder && self.is_issuer(&permit.by))
         });
         for id in ended.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.permits.issued.remove(&id);

@@ -476,6 +476,9 @@ pub struct Cancel {
     pub late: bool,
 }
 
+/// Tokens whose early end is remembered; a limit against a caller who logs in and out for ever.
+pub const REVOKED_MAX: usize = 100_000;
+
 /// The early end of a token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Revoke {

@@ -118,7 +118,7 @@ fn check_users(tree: &Tree) -> Result<(), Violation> {
     let groups = children(tree, "groups");
     for (name, node) in &groups {
         let at = path(&["groups", name]);
-        let id = numeric_id(&at, name, &node.to_value())?;
+        let id = numeric_id(&at, name, node)?;
         if let Some(other) = ids.insert(id, name.clone()) {
             return Err(violation(&at, format!("the group id {id} belongs to {other}")));
         }
@@ -131,21 +131,20 @@ fn check_users(tree: &Tree) -> Result<(), Violation> {
     let mut ids = BTreeMap::new();
     for (name, node) in children(tree, "users") {
         let at = path(&["users", &name]);
-        let user = node.to_value();
-        let id = numeric_id(&at, &name, &user)?;
+        let id = numeric_id(&at, &name, &node)?;
         if let Some(other) = ids.insert(id, name.clone()) {
             return Err(violation(&at, format!("the user id {id} belongs to {other}")));
         }
-        check_user(&at, &user, &groups)?;
+        check_user(&at, &node, &groups)?;
     }
     Ok(())
 }
 
-fn numeric_id(at: &Path, name: &str, entry: &Value) -> Result<i64, Violation> {
+fn numeric_id(at: &Path, name: &str, entry: &Node) -> Result<i64, Violation> {
     if !is_name(name) {
         return Err(violation(at, "a name is ^[a-z_][a-z0-9_-]{0,31}$"));
     }
-    match entry["id"].as_i64() {
+    match entry.field("id").and_then(Value::as_i64) {
         Some(id) if (0..=i64::from(u32::MAX - 1)).contains(&id) => Ok(id),
         _ => Err(violation(at, "`id` must be an integer from 0 to 4294967294")),
     }
@@ -153,22 +152,22 @@ fn numeric_id(at: &Path, name: &str, entry: &Value) -> Result<i64, Violation> {
 
 fn check_user(
     at: &Path,
-    user: &Value,
+    user: &Node,
     groups: &BTreeMap<String, Arc<Node>>,
 ) -> Result<(), Violation> {
     let known = |group: &Value| group.as_str().is_some_and(|name| groups.contains_key(name));
-    if !known(&user["group"]) {
+    if !user.field("group").is_some_and(known) {
         return Err(violation(&at.child("group"), "there is no such group"));
     }
-    let more = user["additional_groups"].as_array();
+    let more = user.field("additional_groups").and_then(Value::as_array);
     if !more.is_some_and(|more| more.iter().all(known)) {
         let why = "must be a list of groups that exist";
         return Err(violation(&at.child("additional_groups"), why));
     }
-    if !user["login_enabled"].is_boolean() {
+    if !user.field("login_enabled").is_some_and(Value::is_boolean) {
         return Err(violation(&at.child("login_enabled"), "must be true or false"));
     }
-    let keys = user["authorized_keys"].as_array();
+    let keys = user.field("authorized_keys").and_then(Value::as_array);
     if !keys.is_some_and(|keys| keys.iter().all(Value::is_string)) {
         return Err(violation(&at.child("authorized_keys"), "must be a list of texts"));
     }
@@ -180,17 +179,18 @@ fn check_user(
 /// `root` counts like everyone else: without a password it is reached only by who is uid 0 on a
 /// member, which is no way in for an operator.
 pub fn administrators(tree: &Tree, credentials: &OrdMap<Arc<str>, Credential>) -> Vec<String> {
-    let in_exaadm = |user: &Value| {
-        let more = user["additional_groups"].as_array();
-        user["group"] == "exaadm" || more.is_some_and(|more| more.iter().any(|g| g == "exaadm"))
+    let in_exaadm = |user: &Node| {
+        let more = user.field("additional_groups").and_then(Value::as_array);
+        user.text("group") == Some("exaadm")
+            || more.is_some_and(|more| more.iter().any(|g| g == "exaadm"))
     };
     let has_password =
         |name: &str| credentials.get(name).is_some_and(|credential| credential.hash.is_some());
     children(tree, "users")
         .into_iter()
         .filter(|(name, node)| {
-            let user = node.to_value();
-            user["login_enabled"] == true && in_exaadm(&user) && has_password(name)
+            let is_enabled = node.field("login_enabled") == Some(&Value::Bool(true));
+            is_enabled && in_exaadm(node) && has_password(name)
         })
         .map(|(name, _)| name)
         .collect()

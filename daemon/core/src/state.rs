@@ -3,13 +3,14 @@
 //! State is changed by [`State::apply`](crate::apply) only. Its large maps share structure, so
 //! cloning it is a handful of pointer copies: readers, planners and snapshots each hold a clone.
 
+use crate::expiry::Now;
 use crate::job::Job;
 use crate::lock::{Lock, LockSet};
 use crate::path::{Path, path};
 use crate::permit::Permits;
 use crate::proposal::Needs;
 use crate::requests::RequestIds;
-use crate::tree::{Hash, Node, Tree};
+use crate::tree::{Hash, Tree};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -82,6 +83,17 @@ pub struct Credential {
     pub hash: Option<String>,
     /// Hash of a one-time secret and the cluster time at which it ends.
     pub one_time: Option<(String, u64)>,
+    /// The end of the one-time secret by the wall clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_time_until: Option<Time>,
+}
+
+impl Credential {
+    /// The hash of the one-time secret, unless that has expired.
+    pub fn one_time_hash(&self, now: Now) -> Option<&str> {
+        let (hash, expires_us) = self.one_time.as_ref()?;
+        now.is_before(*expires_us, self.one_time_until).then_some(hash)
+    }
 }
 
 /// Where the history stands.
@@ -168,7 +180,7 @@ pub struct State {
     pub term: u64,
     /// Cluster time in microseconds.
     pub clock_us: u64,
-    /// The proposer's wall clock in the last entry; for display.
+    /// The proposer's wall clock in the last entry.
     pub wall: Time,
     /// The configuration.
     pub config: Tree,
@@ -205,6 +217,9 @@ pub struct State {
     pub acts: OrdMap<Arc<str>, Vec<crate::act::PastAct>>,
     /// Password hashes by user.
     pub credentials: OrdMap<Arc<str>, Credential>,
+    /// The first job of each account that began at feature level 9 or later.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub first_jobs: OrdMap<Arc<str>, u64>,
     /// Tokens that ended early, with the cluster time at which they would have ended. Their ids
     /// begin with that time, so those that can be forgotten are the first.
     pub revoked: OrdMap<Arc<str>, u64>,
@@ -321,10 +336,7 @@ impl State {
 
     /// A value of a user's entry.
     fn user_field(&self, user: &str, field: &str) -> Option<&Value> {
-        match &**self.config.at(&["users", user, field])? {
-            Node::Leaf(leaf) => Some(&leaf.value),
-            Node::Map(_) => None,
-        }
+        self.config.at(&["users", user])?.field(field)
     }
 
     /// Whether the user exists and may log in.
@@ -372,11 +384,6 @@ impl State {
             Some(rule) => Ok(rule),
             None => Err(Denied::NotAllowed { user: user.to_owned(), allowed: allowed_text(needs) }),
         }
-    }
-
-    /// Whether `user` may see a job of `owner`.
-    pub fn may_see(&self, user: &str, owner: &str) -> bool {
-        user == owner || self.sees_every_job(user)
     }
 
     /// Whether a user may cancel the jobs of others.

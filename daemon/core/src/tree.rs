@@ -9,9 +9,11 @@
 //! A map with more than [`NARROW_MAX`] children hashes them in 256 buckets by name, so that one
 //! change in a wide map re-hashes one bucket and not every child.
 
+mod error;
 mod shown;
 
 use crate::path::{Path, is_readable};
+pub use error::TreeError;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
@@ -83,32 +85,6 @@ impl PartialEq for Bucket {
     }
 }
 
-/// Why a change of the tree is refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TreeError {
-    /// A name of the path leads through a value that is no map.
-    #[error("{0} is a value, not a map: nothing can stand below it")]
-    NotAMap(Path),
-    /// One value is too large.
-    #[error("the value at {0} has {1} bytes; at most {max} are allowed", max = CONFIG_LIMITS.0)]
-    ValueTooLarge(Path, usize),
-    /// The tree would be too large.
-    #[error("the configuration would have {0} bytes of {max} allowed", max = CONFIG_LIMITS.1)]
-    TreeTooLarge(usize),
-    /// The tree would be too deep.
-    #[error("{0} is nested deeper than {max} levels", max = CONFIG_LIMITS.2)]
-    TooDeep(Path),
-    /// A map has an empty name or one with a control character.
-    #[error("a name below {0} is empty or holds a control character")]
-    BadName(Path),
-    /// The root cannot be a value or be removed.
-    #[error("the root of the configuration must be a map")]
-    Root,
-    /// A user's value uses the form that is kept for sealed secrets.
-    #[error("the value at {0} uses the reserved name `$sealed`")]
-    Reserved(Path),
-}
-
 impl PartialEq for Node {
     fn eq(&self, other: &Node) -> bool {
         self.hash() == other.hash() && self.revision() == other.revision()
@@ -162,12 +138,17 @@ impl Node {
         }
     }
 
-    /// The text in the child of this name, if there is one.
-    pub fn text(&self, name: &str) -> Option<&str> {
+    /// The value in the child of this name, if that is no map.
+    pub fn field(&self, name: &str) -> Option<&Value> {
         match &**self.as_map()?.get(name)? {
-            Node::Leaf(leaf) => leaf.value.as_str(),
+            Node::Leaf(leaf) => Some(&leaf.value),
             Node::Map(_) => None,
         }
+    }
+
+    /// The text in the child of this name, if there is one.
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.field(name)?.as_str()
     }
 
     /// The map, if it is one.
@@ -475,11 +456,17 @@ impl Tree {
         if names.is_empty() && node.as_map().is_none() {
             return Err(TreeError::Root);
         }
-        let root = replace(&self.root, &names, 0, Some(node), revision)?;
-        if root.bytes() > CONFIG_LIMITS.1 {
-            return Err(TreeError::TreeTooLarge(root.bytes()));
-        }
-        Ok(Tree { root })
+        Ok(Tree { root: replace(&self.root, &names, 0, Some(node), revision)? })
+    }
+
+    /// The tree in which the map at `path` counts as changed by `revision`. Its content stays.
+    pub(crate) fn touch(&self, path: &Path, revision: u64) -> Result<Tree, TreeError> {
+        let Some(map) = self.get(path).and_then(|node| node.as_map()) else {
+            return Ok(self.clone());
+        };
+        let node = Arc::new(Node::Map(MapNode { revision, ..map.clone() }));
+        let names: Vec<_> = path.names().collect();
+        Ok(Tree { root: replace(&self.root, &names, 0, Some(node), revision)? })
     }
 
     /// The tree without `path`; the same tree if there is nothing.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use tiebeam_core::Tree;
+use tiebeam_core::{Tree, account};
 
 /// The field `held`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,16 @@ pub enum Undo {
 impl Hold {
     /// The hold on a device.
     pub fn on(config: &Tree, device: &str) -> Option<Hold> {
-        serde_json::from_value(config.at(&["devices", device, "held"])?.to_value()).ok()
+        let node = config.at(&["devices", device, "held"])?;
+        let mut hold: Hold = serde_json::from_value(node.to_value()).ok()?;
+        // A later account of the holder's name must not pass the hold.
+        let personal = if hold.job.is_some() { hold.over.as_deref_mut() } else { Some(&mut hold) };
+        if let Some(Hold { by, .. }) = personal
+            && account::created_in(config, by) > Some(node.revision())
+        {
+            by.push_str(" (deleted)");
+        }
+        Some(hold)
     }
 
     /// The part of the hold that a person made.

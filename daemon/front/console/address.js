@@ -17,9 +17,24 @@ export const ROOT = "/console/";
 export function address(path, query = {}) {
   const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== "");
   const search = new URLSearchParams(given.map(([key, value]) => [key, String(value)]));
-  return (
-    ROOT + path.split("/").map(encodeURIComponent).join("/") + (given.length ? `?${search}` : "")
+  return ROOT + path.split("/").map(encodeName).join("/") + (given.length ? `?${search}` : "");
+}
+
+/**
+ * Browsers resolve `.` and `..`, also as `%2e`. `~2` stands for a dot there: no valid path has it.
+ * @param {string} name
+ */
+const encodeName = (name) =>
+  /^\.\.?$/.test(name) ? name.replaceAll(".", "~2") : encodeURIComponent(name);
+
+/** The path that these parts of an address stand for. @param {string[]} names */
+export function pathOf(names) {
+  const decoded = names.map((name) =>
+    /^(~2){1,2}$/.test(name) ? name.replaceAll("~2", ".") : name,
   );
+  // Unlike decodeURIComponent, this takes a stray percent sign.
+  const search = `=${decoded.join("/").replace(/[+&]/g, encodeURIComponent)}`;
+  return new URLSearchParams(search).get("") ?? "";
 }
 
 /** @param {string} to */

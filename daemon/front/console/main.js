@@ -1,6 +1,6 @@
 // Opens the page of the address, and keeps that page fresh.
 
-import { ROOT, go } from "./address.js";
+import { ROOT, go, pathOf } from "./address.js";
 import { Refusal, pause } from "./api.js";
 import { html, render } from "./lib/lit-html.js";
 import { followNews } from "./news.js";
@@ -58,10 +58,7 @@ class Visit {
     this.section = section ?? "";
     const open = PAGES.get(this.section + (rest.length ? "/" : "")) ?? missing;
     this.page = open({
-      // Unlike decodeURIComponent, this takes a stray percent sign.
-      rest:
-        new URLSearchParams(`=${rest.join("/").replace(/[+&]/g, encodeURIComponent)}`).get("") ??
-        "",
+      rest: pathOf(rest),
       query: Object.fromEntries(new URLSearchParams(location.search)),
       draw: () => this.draw(),
       refresh: () => this.wake(),

@@ -35,6 +35,8 @@ pub struct Admission {
     handshakes: Arc<Semaphore>,
     sources: Mutex<HashMap<IpAddr, SourceEntry>>,
     bodies_bytes: AtomicUsize,
+    /// Large calls and answers, by user.
+    pub open_calls: Arc<crate::open_calls::OpenCalls>,
 }
 
 #[derive(Debug)]
@@ -88,6 +90,7 @@ impl Admission {
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             sources: Mutex::new(HashMap::new()),
             bodies_bytes: AtomicUsize::new(0),
+            open_calls: Arc::default(),
         })
     }
 

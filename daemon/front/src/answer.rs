@@ -1,6 +1,7 @@
 //! Answers: every response that the front gives is made here, so that status, headers and
 //! challenges have one form each. Used by everything that answers HTTP.
 
+use super::open_calls::Charge;
 use bytes::Bytes;
 use http::header::{
     ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION,
@@ -21,6 +22,27 @@ impl AnswerBody {
     /// Takes the bytes away, for `HEAD`.
     pub fn clear(&mut self) {
         self.0 = None;
+    }
+
+    /// The number of bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// Keeps a charge for as long as the bytes are in memory.
+    pub(crate) fn hold(&mut self, charge: Charge) {
+        self.0 = self.0.take().map(|bytes| Bytes::from_owner(Charged { bytes, _charge: charge }));
+    }
+}
+
+struct Charged {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

@@ -5,13 +5,16 @@
 //! node answers them. A panic in a call ends that call alone.
 
 use super::Shared;
+use super::answer::AnswerBody;
 use super::connection::Connection;
+use super::open_calls::Charge;
 use super::seam::{Call, Caller, MethodClass, Source};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde_json::{Map, Value, json};
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use tiebeam_proto::json::{weight, weight_of_members};
 use tiebeam_proto::limits::BATCH_MAX;
 use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::{ErrorCode, Params, RpcError, xml};
@@ -42,6 +45,8 @@ pub struct Context {
     pub source: Source,
     /// Fires when calls that wait are to answer: [`Call::stop`].
     pub stop: CancellationToken,
+    /// The large answers of the request so far.
+    pub answers: Arc<Mutex<Vec<Charge>>>,
 }
 
 /// Methods that may be called without a login, alone in their request.
@@ -100,7 +105,7 @@ impl Context {
     ) -> Context {
         let shared = Arc::clone(&connection.shared);
         let (source, stop) = (connection.peer.source(), shared.drain.stop().clone());
-        Context { shared, caller, facts, source, stop }
+        Context { shared, caller, facts, source, stop, answers: Arc::default() }
     }
 
     /// Calls a method of the front or of the service.
@@ -129,8 +134,38 @@ impl Context {
             source: self.source,
             stop: self.stop.clone(),
         };
+        let open_calls = &self.shared.admission.open_calls;
+        open_calls.admit(self.user())?;
+        let bytes = match &params {
+            Params::Positional(list) => list.iter().map(weight).sum(),
+            Params::Named(members) => weight_of_members(members),
+        };
+        let parameters = open_calls.charge(self.user(), bytes);
+        let is_read_only = self.shared.service.is_read_only(method, &params);
         let calling = self.shared.service.call(call, method.to_owned(), params);
-        guarded(method, calling).await
+        let answer = guarded(method, calling).await?;
+        drop(parameters);
+        let bytes = weight(&answer);
+        // The calls of a batch are all admitted before the first answer is counted.
+        if is_read_only && bytes > tiebeam_proto::limits::SMALL_CALL_BYTES {
+            open_calls.admit(self.user())?;
+        }
+        if let Some(charge) = open_calls.charge(self.user(), bytes) {
+            self.answers.lock().unwrap_or_else(PoisonError::into_inner).push(charge);
+        }
+        Ok(answer)
+    }
+
+    fn user(&self) -> &str {
+        self.caller.as_ref().map_or("", |caller| &caller.user)
+    }
+
+    /// Counts the body of the request's answer until the client has read it.
+    pub fn charge_body(&self, body: &mut AnswerBody) {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        if let Some(charge) = self.shared.admission.open_calls.charge(self.user(), body.len()) {
+            body.hold(charge);
+        }
     }
 
     /// In order, each call on its own; a call that fails leaves a fault in its place.

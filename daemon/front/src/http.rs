@@ -313,8 +313,9 @@ async fn run(
     let service = &shared.service;
     let (peer, node_id) = (&connection.peer, service.node_id());
     let facts = facts(message.protocol(), parts, peer, node_id, caller.as_deref(), bytes);
-    let context = Context::new(connection, caller, Arc::new(facts));
-    let (mut answer, every) = message.run(Arc::new(context)).await;
+    let context = Arc::new(Context::new(connection, caller, Arc::new(facts)));
+    let (mut answer, every) = message.run(Arc::clone(&context)).await;
+    context.charge_body(answer.body_mut());
     match every {
         // Nothing was proposed: the master may have moved while the call was looked at.
         Some(ErrorCode::NoMaster) => elsewhere(connection, parts, MethodClass::Master, "https")

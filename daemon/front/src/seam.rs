@@ -237,6 +237,10 @@ pub trait Service: Send + Sync + 'static {
     fn answers_alone(&self, _method: &str, _params: &Params) -> bool {
         false
     }
+    /// Whether the call changes nothing, so that its answer may be dropped and asked for again.
+    fn is_read_only(&self, _method: &str, _params: &Params) -> bool {
+        false
+    }
     /// Every RPC method, without `system.*`, `rpc.discover`, `subscribe` of `/ws`. Asked once.
     fn methods(&self) -> Vec<&'static str>;
     /// Where a method runs.

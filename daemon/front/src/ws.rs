@@ -222,6 +222,7 @@ impl Session {
             facts: Arc::new(facts),
             source: self.connection.peer.source(),
             stop: self.stop.clone(),
+            answers: Arc::default(),
         });
         let (session, context) = (&self, &context);
         let run = |id: Value, method: String, params| async move {

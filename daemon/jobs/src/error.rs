@@ -106,6 +106,9 @@ impl From<RpcError> for JobError {
 
 impl From<TreeError> for JobError {
     fn from(error: TreeError) -> JobError {
+        if matches!(error, TreeError::TreeTooLarge { .. }) {
+            return JobError::Failed(format!("{error}; {}", tiebeam_core::room::WAY_OUT));
+        }
         JobError::Failed(error.to_string())
     }
 }

@@ -31,6 +31,7 @@ pub use catalogue::{JOBS, find, find_any, find_at, listed, needs, needs_of};
 pub use cluster::node_add::NODE_JOIN;
 pub use error::JobError;
 pub use feeds::entry as feed;
+pub use history::reader;
 pub use job::{Job, JobFn};
 pub use run::Run;
 pub use users::user_init::USER_INIT;

@@ -2,11 +2,13 @@
 //! read, and the outside through [`World`].
 
 use crate::error::JobError;
+use crate::reader::HistoryReader;
 use crate::world::{CommandWish, Part, World};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tiebeam_core::account::Viewer;
 use tiebeam_core::declaration::{Params, Principal};
 use tiebeam_core::draft::Draft;
 use tiebeam_core::lock::Lock;
@@ -54,7 +56,21 @@ impl Run {
 
     /// The caller at this moment.
     pub fn principal(&self) -> Principal<'_> {
-        Principal { user: self.caller(), clock_us: self.world().clock_us() }
+        Principal { user: self.caller(), now: self.world().expiry_clock() }
+    }
+
+    /// The caller, for the question of which jobs are the caller's to see.
+    pub fn viewer(&self) -> Viewer {
+        Viewer::new(&self.state(), self.caller(), self.world().first_job_of(self.caller()))
+    }
+
+    /// Runs a job function that scans the history, on a thread where it may block.
+    pub fn read_history(
+        self,
+        function: fn(&Run, &dyn HistoryReader) -> Result<Value, JobError>,
+    ) -> BoxFuture<'static, Result<Value, JobError>> {
+        let world = self.shared.world.clone();
+        world.read_history(Box::new(move |history| function(&self, history)))
     }
 
     /// Whether this is the dry run of an act.
@@ -168,10 +184,19 @@ impl Run {
         Ok(self.draft().set(path, value)?)
     }
 
-    /// Puts a secret into the configuration, sealed.
+    /// Puts a secret into the configuration, sealed. A secret that has this value already stays as
+    /// it is: sealing it again would make a revision, because each seal is different.
     pub fn set_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
+        let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
+        let is_same = |stored: &Value| {
+            tree::sealed_text(stored).is_some_and(|text| self.world().is_sealed_value(text, value))
+        };
+        if let Some(stored) = stored.filter(is_same) {
+            self.revision_at(path);
+            return self.set(path, stored);
+        }
         let sealed = self.world().seal(path, value)?;
-        Ok(self.draft().set(path, tree::sealed(&sealed.text, &sealed.digest))?)
+        self.set(path, tree::sealed(&sealed.text, &sealed.digest))
     }
 
     /// Takes a path out of the configuration.

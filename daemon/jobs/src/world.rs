@@ -1,12 +1,14 @@
 //! The outside as a job function may ask for it. The daemon implements it; tests have their own.
 
 use crate::error::JobError;
+use crate::reader::Reading;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_core::act::Terms;
 use tiebeam_core::declaration::Params;
+use tiebeam_core::expiry::Now;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::{Path, State, Tree};
 use tiebeam_devices::act::Act;
@@ -208,7 +210,7 @@ pub struct DebugFound {
 pub trait World: Send + Sync {
     /// The node this runs on and its term as master.
     fn master(&self) -> (u32, u64);
-    /// The wall clock, for display only. A job of the long path gets the time of its start, so that
+    /// The wall clock. A job of the long path gets the time of its start, so that
     /// a re-run sees the same.
     fn now(&self) -> Time;
     /// By how many microseconds the wall clock of this node is off, if it is suspect.
@@ -223,20 +225,20 @@ pub trait World: Send + Sync {
     fn check_ready_hash(&self, hash: &str) -> Result<(), JobError>;
     /// Seals a secret value that is to stand at `place`.
     fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError>;
+    /// Whether a sealed text holds this value, under the newest key.
+    fn is_sealed_value(&self, _sealed: &str, _value: &Value) -> bool {
+        false
+    }
     /// Derives a secret for `subject`; the caller of the job gets it, nobody stores it.
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret;
-    /// Records of jobs that made a revision below `below` (or all), newest first, at most `limit`;
-    /// jobs that are not archived yet are among them.
-    fn revisions(&self, below: Option<u64>, limit: usize) -> Result<Vec<Arc<JobRecord>>, JobError>;
     /// The record of the job that made `revision`; `None` for the first revision of a cluster.
     fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
-    /// What was recorded since then, in the order of the chain, but for looks that went well.
-    /// `off_us` is by how much the clock that recorded the newest of it is ahead.
-    fn records(
-        &self,
-        since: Time,
-        off_us: i64,
-    ) -> BoxFuture<'static, Result<Vec<(u64, Seen)>, JobError>>;
+    /// Runs `reading` on a thread where it may block, once few others read.
+    fn read_history(&self, _reading: Reading) -> BoxFuture<'static, Result<Value, JobError>> {
+        Box::pin(async { Err(JobError::failed("there is no history here")) })
+    }
+    /// The sequence number from which the jobs of this name are those of its present account.
+    fn first_job_of(&self, user: &str) -> u64;
     /// A job, live or archived; `None` if there is none of this id.
     fn job(&self, id: &str) -> Result<Option<Seen>, JobError>;
     /// The last job before this one that was called alike and went well.
@@ -273,6 +275,10 @@ pub trait World: Send + Sync {
     /// Cluster time. A decision that rests on it has to be recorded.
     fn clock_us(&self) -> u64 {
         self.newest().clock_us
+    }
+    /// The moment by which permits and tokens expire.
+    fn expiry_clock(&self) -> Now {
+        Now { clock_us: self.clock_us(), wall: self.now() }
     }
     /// Tries once to take one more lock. [`World::own_job`] tells whether that worked.
     fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {

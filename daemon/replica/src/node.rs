@@ -559,6 +559,12 @@ impl Node {
                 return self.halt(Halt::LogLost { acknowledged, last });
             }
         }
+        if kind == MessageType::MsgAppend
+            && message.term >= self.raw.raft.term
+            && let Some(index) = screen::contradiction(&message, &self.raw.raft.raft_log)
+        {
+            return self.halt(Halt::LogsDiffer { index });
+        }
         if let Err(error) = self.step_raft(message) {
             // An answer of a member that was removed meanwhile, or a dropped read.
             tracing::debug!(from, ?kind, %error, "raft did not take a message");

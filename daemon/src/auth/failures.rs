@@ -1,9 +1,9 @@
 //! Collects facts about access for the audit trail, so that no attacker can fill it.
 //!
-//! This module owns the collection: at most one record per fact, source and user each 10 s, with a
-//! count; at most 100 sources a minute; the rest as one sum. It is pure: the times are arguments,
-//! and the daemon drains the records and proposes them. A name that cannot be a user's is not
-//! kept: people type passwords where the name belongs.
+//! This module owns the collection: at most one record per fact, source, user and denied job each
+//! 10 s, with a count; at most 100 sources a minute; the rest as one sum. It is pure: the times are
+//! arguments, and the daemon drains the records and proposes them. A name that cannot be a user's
+//! is not kept: people type passwords where the name belongs.
 
 use crate::home::certificate::is_user_name;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +18,10 @@ pub const WINDOW_MS: u64 = 10_000;
 pub const SOURCES_MAX: usize = 100;
 /// Records that are open at once; a source that tries many names must not fill the memory.
 pub const OPEN_MAX: usize = 1000;
+/// Denied jobs and methods that get records of their own, for one user and source at once.
+const OBJECTS_MAX: usize = 32;
+/// Stands for the further ones.
+const OTHER_OBJECTS: &str = "other calls";
 /// The time over which sources are counted, in milliseconds.
 const MINUTE_MS: u64 = 60_000;
 /// Stands for the sources that get no records of their own.
@@ -50,7 +54,8 @@ impl Fact {
     }
 }
 
-type Key = (Fact, String, Option<String>);
+/// The fact, its source, its user, and what was denied.
+type Key = (Fact, String, Option<String>, Option<String>);
 
 /// What the node knows beside a fact.
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,6 +72,8 @@ struct Open {
     time: Time,
     object: Option<String>,
     count: u64,
+    /// Of failed logins: whether a login has followed them.
+    is_followed: bool,
 }
 
 /// Facts that wait to become records.
@@ -81,8 +88,9 @@ pub struct Collection {
 }
 
 impl Collection {
-    /// Takes a fact. `object` is what was asked for; only the first one of a record is kept. With
-    /// `after` the first of its kind comes back as a record, and only what follows is counted.
+    /// Takes a fact. `object` is what was asked for; each denied one has its own record, and of
+    /// other facts the first one is kept. With `after` the first of its kind comes back as a
+    /// record, and only what follows is counted.
     ///
     /// `now_ms` is monotonic, `time` is what the record shows. The source is an address, with or
     /// without port (a port would make each connection a source of its own), or `unix:…`.
@@ -96,7 +104,14 @@ impl Collection {
         Known { after, is_user }: Known,
     ) -> Option<AuditRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
-        let mut key = (fact, without_port(source), user);
+        let mut key = (fact, without_port(source), user, None);
+        let mut object = object.map(shortened);
+        if fact == Fact::Denied {
+            if self.has_too_many_objects(&key, object.as_ref()) {
+                object = Some(OTHER_OBJECTS.to_owned());
+            }
+            key.3.clone_from(&object);
+        }
         if !self.open.contains_key(&key) && !self.admits(&key.1, now_ms) {
             if !is_user {
                 let (count, ..) = self.rest.get_or_insert((0, time, after));
@@ -104,6 +119,7 @@ impl Collection {
                 return None;
             }
             OTHER_SOURCES.clone_into(&mut key.1);
+            key.3 = None;
         }
         if let Some(open) = self.open.get_mut(&key) {
             if open.count == 0 {
@@ -112,10 +128,38 @@ impl Collection {
             open.count = open.count.saturating_add(1);
             return None;
         }
-        let open = Open { after, since_ms: now_ms, time, object: object.map(shortened), count: 1 };
+        let open = Open { after, since_ms: now_ms, time, object, count: 1, is_followed: false };
         let first = after.map(|_| record(&key, &open));
         self.open.insert(key, Open { count: u64::from(first.is_none()), ..open });
         first
+    }
+
+    fn has_too_many_objects(&self, first: &Key, object: Option<&String>) -> bool {
+        let is_alike = |key: &&Key| (key.0, &key.1, &key.2) == (first.0, &first.1, &first.2);
+        let open = self.open.range(first..).map(|(key, _)| key).take_while(is_alike);
+        let objects: Vec<_> = open.map(|key| key.3.as_ref()).collect();
+        objects.len() >= OBJECTS_MAX && !objects.contains(&object)
+    }
+
+    /// The failed logins that are counted and not yet told, if a login is the first to follow them.
+    /// That is so once in 10 s, so that alternating the two floods nothing.
+    pub fn end_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
+        if self.open.is_empty() {
+            return None;
+        }
+        let key = (Fact::LoginFailed, without_port(source), Some(user.to_owned()), None);
+        let open = self.open.get_mut(&key).filter(|open| !open.is_followed)?;
+        open.is_followed = true;
+        let counted = (open.count > 0).then(|| record(&key, open));
+        open.count = 0;
+        Some(counted.into_iter().collect())
+    }
+
+    /// Ends a count before its time, so that the next such fact is a first one.
+    pub fn close(&mut self, fact: Fact, user: &str, source: &str) -> Vec<AuditRecord> {
+        let key = (fact, without_port(source), Some(user.to_owned()), None);
+        let counted = self.open.remove(&key).filter(|open| open.count > 0);
+        counted.map(|open| record(&key, &open)).into_iter().collect()
     }
 
     /// Whether a source gets one more record of its own.
@@ -158,7 +202,7 @@ impl Collection {
     }
 }
 
-fn record((fact, source, user): &Key, open: &Open) -> AuditRecord {
+fn record((fact, source, user, _): &Key, open: &Open) -> AuditRecord {
     AuditRecord {
         format: FORMAT,
         audit: fact.name().to_owned(),
@@ -262,6 +306,35 @@ mod tests {
         let records = collection.drain_all();
         assert_eq!(records.len(), OPEN_MAX + 1);
         assert_eq!(records.iter().map(|record| record.count).sum::<u64>(), 5000);
+    }
+
+    #[test]
+    fn each_denied_job_has_its_own_record_up_to_a_limit() {
+        let mut collection = Collection::default();
+        let mut denied = |job: &str| {
+            let first =
+                collection.add(Fact::Denied, "eve", "a:1", Some(job), (0, Time(0)), AT_ONCE);
+            first.and_then(|record| record.object)
+        };
+        assert_eq!(denied("config_set").as_deref(), Some("config_set"));
+        assert_eq!(denied("user_delete").as_deref(), Some("user_delete"));
+        assert_eq!(denied("config_set"), None, "it is counted");
+        let told: Vec<String> = (0..5000).filter_map(|n| denied(&format!("job{n}"))).collect();
+        assert_eq!(told.len(), OBJECTS_MAX - 2 + 1);
+        assert_eq!(told.last().map(String::as_str), Some(OTHER_OBJECTS));
+    }
+
+    #[test]
+    fn one_login_in_ten_seconds_ends_the_failures_before_it() {
+        let mut collection = Collection::default();
+        assert!(collection.end_failures("root", "10.0.0.7:2").is_none());
+        for _ in 0..3 {
+            collection.add(Fact::LoginFailed, "root", "10.0.0.7:1", None, (0, Time(0)), AT_ONCE);
+        }
+        let counted = collection.end_failures("root", "10.0.0.7:2").expect("there were failures");
+        assert_eq!(shown(&counted), [("login_failed", Some("root"), 2)]);
+        assert!(collection.end_failures("root", "10.0.0.7:2").is_none());
+        assert!(collection.drain_all().is_empty());
     }
 
     #[test]

@@ -27,6 +27,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
+use tiebeam_core::expiry::Now;
 use tiebeam_core::told;
 use tiebeam_proto::record::AuditRecord;
 use tiebeam_proto::time::Time;
@@ -78,8 +79,10 @@ pub trait Users: Send + Sync {
     fn named_by(&self, certificate: &ClientCertificate) -> Option<String>;
     /// Whether `user_logout` ended the token with that id.
     fn token_revoked(&self, id: &str) -> bool;
-    /// Cluster time in microseconds.
-    fn now_us(&self) -> u64;
+    /// The moment by which tokens expire.
+    fn now(&self) -> Now;
+    /// The cluster's feature level.
+    fn feature_level(&self) -> u32;
     /// The last applied entry, if the cluster takes each first fact about access at once.
     fn applied(&self) -> Option<u64>;
 }
@@ -236,12 +239,23 @@ impl Authenticator {
         let Some(account) = account else {
             return Err(self.refused(user, &network, source, began).await);
         };
-        if flown != Flown::Remembered {
+        let follows_failures = self.end_failures(user, source);
+        if flown != Flown::Remembered || follows_failures {
             lock(&self.slowdown).succeeded(user, &network);
             self.note(Fact::Login, user, source, Some(Via::Basic.name()));
         }
         let rehash = if rehash_wanted { self.passwords.hash(password).await.ok() } else { None };
         Ok(Login { rehash: rehash.map(Secret::new), ..known(account, Via::Basic) })
+    }
+
+    /// Whether this is the first login after failed ones. Then the failures are told at once, and
+    /// the login gets a record of its own: it may be a guess that was right.
+    fn end_failures(&self, user: &str, source: &str) -> bool {
+        let Some(failures) = lock(&self.failures).end_failures(user, source) else { return false };
+        self.keep(failures);
+        let earlier_logins = lock(&self.logins).close(Fact::Login, user, source);
+        self.keep(earlier_logins);
+        true
     }
 
     /// Notes a failed login and waits until it is to be answered.
@@ -254,11 +268,12 @@ impl Authenticator {
 
     async fn bearer(&self, token: &str, key: Option<&str>, source: &str) -> Result<Login, Denied> {
         let began = Instant::now();
+        let now = self.users.now();
         let mut account = None;
         let verified = token::verify(
             &self.keys,
             token,
-            self.users.now_us(),
+            now,
             |user| {
                 account = self.users.account(user).filter(|account| account.enabled);
                 account.as_ref().map(|account| account.credential_revision)
@@ -266,9 +281,10 @@ impl Authenticator {
             |id| self.users.token_revoked(id),
         );
         match (verified, account) {
-            (Ok(claims), Some(account)) if claims.counts_with(key, self.users.now_us()) => {
+            (Ok(claims), Some(account)) if claims.counts_with(key, now) => {
+                let ends_us = claims.ends_us(now);
                 let mut login = known(account, Via::Bearer { token_id: claims.id });
-                login.caller.expires_us = Some(claims.expires_us);
+                login.caller.expires_us = Some(ends_us);
                 Ok(login)
             }
             // Only what no cluster key has signed is a guess. A token that died is not.
@@ -342,8 +358,9 @@ impl Authenticator {
         login: &Login,
         ttl_s: Option<u64>,
     ) -> Result<(Secret<String>, Claims), TokenError> {
-        let (caller, now_us) = (&login.caller, self.users.now_us());
-        token::issue(&self.keys, &caller.user, caller.credential_revision, now_us, ttl_s)
+        let Caller { user, credential_revision, .. } = &login.caller;
+        let level = self.users.feature_level();
+        token::issue(&self.keys, user, *credential_revision, self.users.now(), level, ttl_s)
     }
 
     /// Reads a token that is to be ended: State keeps its id until its expiry.

@@ -50,8 +50,12 @@ impl Users for Village {
         lock(&self.revoked).iter().any(|revoked| revoked == id)
     }
 
-    fn now_us(&self) -> u64 {
-        self.now_us.load(Ordering::Relaxed)
+    fn feature_level(&self) -> u32 {
+        tiebeam_core::level::SUPPORTED
+    }
+
+    fn now(&self) -> Now {
+        Now { clock_us: self.now_us.load(Ordering::Relaxed), wall: Time(0) }
     }
 
     fn applied(&self) -> Option<u64> {

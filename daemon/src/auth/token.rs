@@ -2,8 +2,8 @@
 //!
 //! This module owns the form and the checks. A token is verified without a look-up on any master:
 //! its mac is made with the cluster's key `token`, and it dies with its expiry, with any change of
-//! the user's password, rights or login (credential revision), or when it was ended. Times are
-//! cluster time in microseconds, given by the caller. It reports and never panics.
+//! the user's password, rights or login (credential revision), or when it was ended. The caller
+//! gives the clocks. It reports and never panics.
 //!
 //! A token of an older cluster key is refused: a removed node has that key and could make tokens
 //! for anybody.
@@ -13,7 +13,8 @@ use crate::home::keys::{KeyError, one_time_hash};
 use crate::home::secret::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, Serialize};
-use tiebeam_core::State;
+use tiebeam_core::expiry::Now;
+use tiebeam_core::{State, level};
 
 /// How long a token lives if nothing is asked for, in seconds: a working day.
 pub const TTL_DEFAULT_S: u64 = 8 * 3600;
@@ -43,6 +44,9 @@ pub struct Claims {
     /// Only in a session of the console. Older versions refuse such a token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bound: Option<Bound>,
+    /// The wall clock minus cluster time at the issue. Versions before feature level 9 refuse it.
+    #[serde(default, rename = "wall", skip_serializing_if = "Option::is_none")]
+    pub wall_offset_us: Option<i64>,
 }
 
 /// What ties a token to one browser.
@@ -65,9 +69,29 @@ impl Claims {
     ///
     /// # Errors
     /// There is no randomness.
-    pub fn new(user: &str, credential_revision: u64, expires_us: u64) -> Result<Claims, KeyError> {
+    pub fn new(
+        user: &str,
+        credential_revision: u64,
+        expires_us: u64,
+        now: Now,
+        feature_level: u32,
+    ) -> Result<Claims, KeyError> {
+        let wall_offset_us = (feature_level >= level::ACCOUNTS)
+            .then(|| now.wall.0.saturating_sub_unsigned(now.clock_us));
         let id = format!("{expires_us:020}.{}", BASE64.encode(random::<16>()?));
-        Ok(Claims { user: user.to_owned(), credential_revision, expires_us, id, bound: None })
+        let user = user.to_owned();
+        Ok(Claims { user, credential_revision, expires_us, id, bound: None, wall_offset_us })
+    }
+
+    /// Cluster time as it counts for this token: with the time in which the cluster was off.
+    fn clock_us(&self, now: Now) -> u64 {
+        let by_wall = self.wall_offset_us.map(|offset| now.wall.0.saturating_sub(offset));
+        now.clock_us.max(by_wall.and_then(|us| u64::try_from(us).ok()).unwrap_or(0))
+    }
+
+    /// The cluster time at which the token ends, if the cluster stays on.
+    pub fn ends_us(&self, now: Now) -> u64 {
+        now.clock_us + self.expires_us.saturating_sub(self.clock_us(now))
     }
 
     /// Makes the token end with the token `parent`, too.
@@ -76,9 +100,9 @@ impl Claims {
     }
 
     /// Whether the token counts with this key: a session only with its own, any other with none.
-    pub fn counts_with(&self, key: Option<&str>, now_us: u64) -> bool {
+    pub fn counts_with(&self, key: Option<&str>, now: Now) -> bool {
         self.bound.as_ref().map(|bound| &bound.key_hash) == key.map(one_time_hash).as_ref()
-            && self.bound.as_ref().is_none_or(|bound| now_us < bound.idle_us)
+            && self.bound.as_ref().is_none_or(|bound| self.clock_us(now) < bound.idle_us)
     }
 }
 
@@ -126,15 +150,17 @@ pub fn issue(
     keys: &ClusterKeys,
     user: &str,
     credential_revision: u64,
-    now_us: u64,
+    now: Now,
+    feature_level: u32,
     ttl_s: Option<u64>,
 ) -> Result<(Secret<String>, Claims), TokenError> {
     let ttl_s = ttl_s.unwrap_or(TTL_DEFAULT_S);
     if !(1..=TTL_MAX_S).contains(&ttl_s) {
         return Err(TokenError::Ttl);
     }
-    let expires_us = now_us.saturating_add(ttl_s * 1_000_000);
-    let claims = Claims::new(user, credential_revision, expires_us).map_err(TokenError::Issue)?;
+    let expires_us = now.clock_us.saturating_add(ttl_s * 1_000_000);
+    let claims = Claims::new(user, credential_revision, expires_us, now, feature_level)
+        .map_err(TokenError::Issue)?;
     Ok((write(keys, &claims).map_err(TokenError::Issue)?, claims))
 }
 
@@ -181,7 +207,7 @@ fn read_if_ours(keys: &ClusterKeys, token: &str) -> Option<Claims> {
 pub fn verify(
     keys: &ClusterKeys,
     token: &str,
-    now_us: u64,
+    now: Now,
     credential_revision: impl FnOnce(&str) -> Option<u64>,
     is_ended: impl FnOnce(&str) -> bool,
 ) -> Result<Claims, TokenError> {
@@ -190,7 +216,7 @@ pub fn verify(
     if number.and_then(|(number, _)| parse_number(number)).is_none_or(|n| n < keys.newest()) {
         return Err(TokenError::Rotated);
     }
-    if now_us >= claims.expires_us {
+    if claims.clock_us(now) >= claims.expires_us {
         Err(TokenError::Expired)
     } else if credential_revision(&claims.user) != Some(claims.credential_revision) {
         Err(TokenError::Changed)
@@ -213,7 +239,40 @@ mod tests {
     }
 
     fn check(keys: &ClusterKeys, token: &str, now: u64) -> Result<Claims, TokenError> {
-        verify(keys, token, now, |user| (user == "alice").then_some(3), |_| false)
+        verify(keys, token, at(now, 0), |user| (user == "alice").then_some(3), |_| false)
+    }
+
+    fn at(clock_us: u64, wall_us: i64) -> Now {
+        Now { clock_us, wall: tiebeam_proto::time::Time(wall_us) }
+    }
+
+    fn issue(
+        keys: &ClusterKeys,
+        user: &str,
+        revision: u64,
+        now_us: u64,
+        ttl_s: Option<u64>,
+    ) -> Result<(Secret<String>, Claims), TokenError> {
+        super::issue(keys, user, revision, at(now_us, 0), level::ACCOUNTS, ttl_s)
+    }
+
+    #[test]
+    fn a_token_and_a_session_end_while_the_cluster_is_off() {
+        let keys = keys();
+        let (token, mut claims) = issue(&keys, "alice", 3, NOW, Some(10)).expect("issued");
+        let after = |off_us| verify(&keys, token.expose(), at(NOW, off_us), |_| Some(3), |_| false);
+        assert!(after(9_999_999).is_ok());
+        assert!(matches!(after(10_000_000), Err(TokenError::Expired)));
+        assert_eq!(claims.ends_us(at(NOW, 4_000_000)), NOW + 6_000_000);
+        claims.bound = Some(Bound::new("key", NOW + 1_000_000));
+        assert!(claims.counts_with(Some("key"), at(NOW, 999_999)));
+        assert!(!claims.counts_with(Some("key"), at(NOW, 1_000_000)));
+    }
+
+    #[test]
+    fn a_token_of_a_cluster_with_older_members_has_no_field_that_they_refuse() {
+        let claims = Claims::new("alice", 3, NOW, at(0, 0), level::MAKERS).expect("claims");
+        assert!(!serde_json::to_string(&claims).expect("JSON").contains("wall"));
     }
 
     #[test]
@@ -254,7 +313,7 @@ mod tests {
         let keys = keys();
         let (token, claims) = issue(&keys, "alice", 3, NOW, None).expect("issued");
         let with = |revision: Option<u64>, ended: bool| {
-            verify(&keys, token.expose(), NOW, |_| revision, |id| ended && id == claims.id)
+            verify(&keys, token.expose(), at(NOW, 0), |_| revision, |id| ended && id == claims.id)
         };
         assert!(with(Some(3), false).is_ok());
         assert!(matches!(with(Some(4), false), Err(TokenError::Changed)));

@@ -3,7 +3,7 @@
 //! Members tell their clocks with their facts; they are kept by this node's monotonic clock, so
 //! that a step of its wall clock is not taken for one of a member that is away. Where fewer than
 //! three voters are known there is no majority of clocks: then this node's own clock is suspect if
-//! it has stepped since the daemon started. Nothing here sets a clock, and no promise hangs on one:
+//! it has stepped since the daemon started. Nothing here sets a clock:
 //! a suspect clock is told in `/health`, in `cluster_info`, by a metric and, through `notices`, by
 //! an event; the certificates that a node with such a clock would renew or sign wait.
 //! `clock_accept` ends it: State keeps by how much it was off then, until that clock is right by
@@ -15,6 +15,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tiebeam_core::State;
 use tiebeam_core::told::CLOCK_SLACK_US;
+use tiebeam_proto::time::Time;
 
 /// A clock that differs by more is suspect.
 const SUSPECT_US: i64 = 60_000_000;
@@ -73,6 +74,18 @@ impl Clocks {
         let error = median(state, &others).map(i64::saturating_neg);
         let error = error.filter(|us| !is_accepted && us.saturating_abs() > CLOCK_SLACK_US);
         self.own_off_us(state).or(error).unwrap_or(0)
+    }
+
+    /// This node's wall clock, but no later than that of most voters: one clock that is ahead must
+    /// not end everybody's tokens. Without such a majority, a step ahead may be a machine that was
+    /// suspended, so it counts.
+    pub fn wall_for_expiry(&self, state: &State) -> Time {
+        let wall_us = wall_now().0;
+        let others = self.ahead_us(state, wall_us.saturating_sub(self.monotonic_us()));
+        let is_accepted =
+            state.clocks.get(&self.own).is_some_and(|note| note.accepted_us.is_some());
+        let behind_us = median(state, &others).filter(|us| !is_accepted && *us < -CLOCK_SLACK_US);
+        Time(wall_us.saturating_add(behind_us.unwrap_or(0)))
     }
 
     /// By how much each member's clock is ahead of this node's, which showed `own_us` at the start.
@@ -295,6 +308,17 @@ mod tests {
         clocks.note(12, wall_now().0 - YEAR_US);
         let ahead_us = clocks.ahead_of(12).unwrap();
         assert!((ahead_us - YEAR_US).abs() < SUSPECT_US, "{ahead_us}");
+    }
+
+    #[test]
+    fn a_clock_that_is_ahead_of_the_others_ends_no_token() {
+        let clocks = Clocks::new(11);
+        let three = state(&[11, 12, 13]);
+        let right_us = wall_now().0 - YEAR_US;
+        clocks.note(12, right_us);
+        assert!(clocks.wall_for_expiry(&three).0 >= right_us + YEAR_US, "one other is no majority");
+        clocks.note(13, right_us);
+        assert!((clocks.wall_for_expiry(&three).0 - right_us).abs() < SUSPECT_US);
     }
 
     #[test]

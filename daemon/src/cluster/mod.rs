@@ -33,6 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::commit::{Heard, Parted};
+use tiebeam_core::expiry::Now;
 use tiebeam_core::member::RaftId;
 use tiebeam_executor::commit::{self, Hearsay, Wait};
 use tiebeam_replica::Mark;
@@ -59,6 +60,8 @@ pub struct Cluster {
     board: Arc<Board>,
     cluster_id: String,
     election_timeout: Duration,
+    /// Addresses of members from this node's settings. They win over the configuration.
+    addresses: BTreeMap<u32, String>,
     role: watch::Receiver<Role>,
     peers: OnceLock<Arc<Peers>>,
     reports: Mutex<BTreeMap<u64, MemberReport>>,
@@ -124,7 +127,8 @@ impl Directory for Cluster {
         let others = state.members.values().filter(|member| member.raft_id != self.raft_id);
         others
             .filter_map(|member| {
-                let address = address_of(&state, member.raft_id)?;
+                let given = self.addresses.get(&RaftId(member.raft_id).node()).cloned();
+                let address = given.or_else(|| address_of(&state, member.raft_id))?;
                 let key_hash = member.key_hash.clone();
                 Some(PeerAddress { raft_id: member.raft_id, key_hash, address })
             })
@@ -161,6 +165,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Cluster {
+    /// The moment by which permits and tokens expire.
+    pub fn expiry_clock(&self) -> Now {
+        let wall = self.clocks.wall_for_expiry(&self.board.state());
+        Now { clock_us: self.board.clock_us(), wall }
+    }
+
     /// What a node knows before it has heard anything.
     pub fn new(
         raft_id: u64,
@@ -168,8 +178,10 @@ impl Cluster {
         board: Arc<Board>,
         role: watch::Receiver<Role>,
         election_timeout: Duration,
+        addresses: BTreeMap<u32, String>,
     ) -> Cluster {
         Cluster {
+            addresses,
             raft_id,
             board,
             cluster_id,

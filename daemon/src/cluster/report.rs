@@ -32,7 +32,7 @@ pub struct MemberReport {
     pub key: u64,
     /// Whether it is its last one: the node stops, and is not to be waited for.
     pub leaving: bool,
-    /// Whether it cannot lead now: its history has a gap, or its hot index is out of use.
+    /// Whether it cannot lead now: it has a gap in its history, no hot index, or a full disk.
     pub cannot_lead: bool,
     /// Whether the disk under its log does not answer: it applies nothing, and is not waited for.
     pub log_stalls: bool,

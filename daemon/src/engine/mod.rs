@@ -6,6 +6,7 @@
 //! `published` revision; and how they ask it for `records` and `logins`, or tell the cluster
 //! something (`propose`).
 
+pub mod accounts;
 pub mod arrears;
 pub mod codes;
 pub mod flight;
@@ -14,6 +15,7 @@ pub mod past;
 pub mod probe;
 pub mod propose;
 pub mod published;
+pub mod quota;
 pub mod records;
 pub mod subscriptions;
 pub mod users;
@@ -92,6 +94,12 @@ pub struct Engine {
     pub subscriptions: subscriptions::Subscriptions,
     /// How many calls wait.
     pub waiting: Arc<Waiting>,
+    /// Where the jobs of each account begin.
+    pub first_jobs: accounts::FirstJobs,
+    /// Bytes of large parameters that each user's reads put into the history.
+    pub read_parameters: quota::Quota,
+    /// Logouts of each user while State has little room for more.
+    pub logouts: quota::Quota,
     /// What was published.
     pub published: Published,
     /// Room on the disk.
@@ -112,6 +120,11 @@ impl Engine {
     /// Pauses a loop; false once the node stops.
     pub async fn rest(&self, pause: std::time::Duration) -> bool {
         self.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()
+    }
+
+    /// The moment by which permits and tokens expire.
+    pub fn expiry_clock(&self) -> tiebeam_core::expiry::Now {
+        self.cluster.expiry_clock()
     }
 
     /// Whether this node is the master and has applied the first entry of its term.

@@ -71,7 +71,7 @@ fn record_of(archived: &Archived) -> Option<Arc<JobRecord>> {
 }
 
 /// Records of jobs that made a revision and wait for their committed stamp, newest first.
-fn uncommitted(state: &State) -> Vec<Arc<JobRecord>> {
+pub(super) fn uncommitted(state: &State) -> Vec<Arc<JobRecord>> {
     let jobs = state.uncommitted.iter().filter_map(|sequence| state.jobs.get(sequence));
     let mut records: Vec<_> = jobs.map(|job| job.record.clone()).collect();
     records.sort_by_key(|record| std::cmp::Reverse(record.result.result_revision));

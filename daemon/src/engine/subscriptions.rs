@@ -129,13 +129,17 @@ impl Filter {
     }
 }
 
+/// No job id is longer.
+const ID_BYTES_MAX: usize = 64;
+
 fn jobs(value: &Value) -> Option<Jobs> {
     match value {
         Value::Null => Some(Jobs::Mine),
         Value::String(word) if word == "mine" => Some(Jobs::Mine),
         Value::String(word) if word == "all" => Some(Jobs::All),
         Value::Array(ids) if ids.len() <= JOBS_MAX => {
-            let ids = ids.iter().map(|id| id.as_str().map(str::to_owned));
+            let ids = ids.iter().map(|id| id.as_str().filter(|id| id.len() <= ID_BYTES_MAX));
+            let ids = ids.map(|id| id.map(str::to_owned));
             ids.collect::<Option<BTreeSet<_>>>().map(Jobs::Named)
         }
         _ => None,

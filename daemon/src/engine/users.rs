@@ -1,11 +1,13 @@
 //! The users as logins see them: State's users and password hashes.
 
 use crate::auth::{Account, Users};
+use crate::cluster::Cluster;
 use crate::engine::logins::takes_certificates;
 use crate::home::certificate::is_user_name;
 use crate::state::board::Board;
 use std::sync::Arc;
 use tiebeam_core::State;
+use tiebeam_core::expiry::Now;
 use tiebeam_core::level;
 use tiebeam_core::path::path;
 use tiebeamd_front::seam::ClientCertificate;
@@ -13,13 +15,14 @@ use tiebeamd_front::seam::ClientCertificate;
 /// The users of the State on a board.
 pub struct StateUsers {
     board: Arc<Board>,
+    cluster: Arc<Cluster>,
     cluster_id: String,
 }
 
 impl StateUsers {
     /// The users on this board, of the cluster with this id.
-    pub fn new(board: Arc<Board>, cluster_id: String) -> StateUsers {
-        StateUsers { board, cluster_id }
+    pub fn new(board: Arc<Board>, cluster: Arc<Cluster>, cluster_id: String) -> StateUsers {
+        StateUsers { board, cluster, cluster_id }
     }
 }
 
@@ -71,8 +74,12 @@ impl Users for StateUsers {
         crate::auth::token::is_ended(&self.board.state(), id)
     }
 
-    fn now_us(&self) -> u64 {
-        self.board.clock_us()
+    fn now(&self) -> Now {
+        self.cluster.expiry_clock()
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.board.state().feature_level
     }
 
     fn applied(&self) -> Option<u64> {

@@ -28,6 +28,10 @@ pub const CA_DAYS: u64 = 20 * 365;
 pub const LEAF_DAYS: u64 = 365;
 /// How far back a certificate's life begins, in days: clocks of machines differ.
 const BACKDATED_DAYS: u64 = 1;
+/// How much further back the authority begins. If the clock was ahead at `init`, node certificates
+/// renew themselves once it is right, but the authority never does. A certificate that a clock
+/// behind by as much signs has not yet ended.
+const CA_BACKDATED_DAYS: u32 = 300;
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// A certificate cannot be issued, written or read.
@@ -70,6 +74,7 @@ pub fn create_authority(
 ) -> Result<String, CaError> {
     let key = key_pair(ca_key, "CA's key")?;
     let mut params = params(&format!("Tiebeam CA {cluster_id}"), Vec::new(), CA_DAYS, now);
+    params.not_before -= DAY * CA_BACKDATED_DAYS;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.self_signed(&key).map(|certificate| certificate.pem()).map_err(CaError::Sign)

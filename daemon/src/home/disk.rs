@@ -1,14 +1,20 @@
 //! The real disk behind the replica's seam: files below the data folder.
 //!
-//! Files are 0600 and folders 0700. Nothing is retried here; an error is the caller's to stop for.
+//! Files are 0600 and folders 0700. Only a write to a full disk is retried. Any other error is the
+//! caller's to stop for.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 use tiebeam_replica::seams::{Disk, DiskError, FileId, OpenMode, Rng};
 use tiebeamd_store::durable;
+
+/// How long a write waits for room. The node measures each second, and then releases its reserve.
+const ROOM_WAIT: Duration = Duration::from_secs(3);
+const ROOM_AGAIN: Duration = Duration::from_millis(100);
 
 /// Files below one folder.
 pub struct DataDisk {
@@ -122,7 +128,15 @@ impl Disk for DataDisk {
 
     fn write_at(&mut self, file: FileId, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let (path, file) = self.file(file);
-        file.write_all_at(bytes, offset).map_err(|error| failed("write", path, error))
+        let until = Instant::now() + ROOM_WAIT;
+        loop {
+            match file.write_all_at(bytes, offset).map_err(|error| failed("write", path, error)) {
+                Err(DiskError::NoSpace { .. }) if Instant::now() < until => {
+                    std::thread::sleep(ROOM_AGAIN);
+                }
+                written => return written,
+            }
+        }
     }
 
     fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError> {

@@ -11,7 +11,7 @@ use nix::{
         resource::{Resource, setrlimit},
         stat::{Mode, umask},
     },
-    unistd::Uid,
+    unistd::{AccessFlags, Uid, access},
 };
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -145,6 +145,21 @@ pub fn take_folder(folder: &Path) -> Result<DataLock, HygieneError> {
     // It is for a message only; on a full disk there is no room for it.
     let _ = note_holder(&mut file);
     Ok(DataLock { _file: file })
+}
+
+/// A file of another user that this process cannot use, in the data folder or one level below it,
+/// with its owner. Root leaves such files when it restores or repairs the data of another user.
+pub fn foreign_file(folder: &Path) -> Option<(PathBuf, u32)> {
+    let entries = |folder: &Path| {
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).filter(|path| !path.ends_with("lost+found"))
+    };
+    let below = entries(folder).flat_map(|path| entries(&path).chain([path]));
+    [folder.to_owned()].into_iter().chain(below).find_map(|path| {
+        let owner = fs::symlink_metadata(&path).ok()?.uid();
+        let is_usable = access(&path, AccessFlags::R_OK | AccessFlags::W_OK).is_ok();
+        (owner != Uid::effective().as_raw() && !is_usable).then_some((path, owner))
+    })
 }
 
 /// Whether nothing is in a folder, or there is none. A new file system has `lost+found`.

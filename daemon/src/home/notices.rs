@@ -48,6 +48,7 @@ pub struct Notices {
     failed: Arc<AtomicBool>,
     /// Fires when there is something to tell soon.
     pressing: Notify,
+    access_added: Notify,
 }
 
 #[derive(Default)]
@@ -90,8 +91,13 @@ impl Notices {
         // Without the thread everything stays in memory, and is told from there.
         let started = thread.spawn(move || write(&path, &orders, &flag));
         failed.store(started.is_err(), Ordering::Relaxed);
-        let notices =
-            Notices { waiting: Mutex::new(waiting), writer, failed, pressing: Notify::new() };
+        let notices = Notices {
+            waiting: Mutex::new(waiting),
+            writer,
+            failed,
+            pressing: Notify::new(),
+            access_added: Notify::new(),
+        };
         notices.write_anew(&mut notices.waiting());
         notices
     }
@@ -105,6 +111,7 @@ impl Notices {
     pub fn add(&self, after: u64, facts: Vec<Fact>) -> oneshot::Receiver<()> {
         let (tell, told) = oneshot::channel();
         let is_pressing = facts.iter().any(|fact| matches!(fact, Fact::Event(_)));
+        let has_access = facts.iter().any(|fact| matches!(fact, Fact::Access(_)));
         let mut waiting = self.waiting();
         let lines: String =
             facts.into_iter().filter_map(|fact| waiting.keep(after, fact)).collect();
@@ -114,6 +121,8 @@ impl Notices {
         drop(waiting);
         if is_pressing {
             self.pressing.notify_one();
+        } else if has_access {
+            self.access_added.notify_one();
         }
         told
     }
@@ -131,6 +140,11 @@ impl Notices {
     /// Resolves when an event was added.
     pub async fn pressing(&self) {
         self.pressing.notified().await;
+    }
+
+    /// Resolves when a login or a denial was added.
+    pub async fn access_added(&self) {
+        self.access_added.notified().await;
     }
 
     /// Whether what is added is on disk.

@@ -11,6 +11,7 @@ pub mod devices;
 pub mod errand;
 pub mod execute;
 pub mod expiry;
+pub mod limits;
 pub mod live;
 pub mod owed;
 mod part;

@@ -99,6 +99,9 @@ async fn start(engine: &Arc<Engine>, sequence: u64, part: Part) -> Result<String
     if let Some(begun) = state.live_part(whole, &part.key) {
         return Ok(begun.record.job.to_string());
     }
+    if whole.is_account_deleted {
+        return Err(JobError::Declined(format!("the user {} was deleted", whole.record.user)));
+    }
     let whole = whole.record.clone();
     let found = tiebeam_jobs::find_any(part.job);
     let job = found.ok_or_else(|| JobError::failed("this version has no such job any more"))?;

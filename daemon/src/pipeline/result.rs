@@ -5,6 +5,7 @@ use crate::engine::Engine;
 use crate::engine::records::Unreadable;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use tiebeam_core::account::Viewer;
 use tiebeam_core::proposal::Derived;
 use tiebeam_core::{State, job};
 use tiebeam_proto::record::JobRecord;
@@ -19,20 +20,19 @@ type Found = Option<(Arc<JobRecord>, bool)>;
 /// `unknown_job_id`, the same for a job that is hidden and one that never was; `internal` for who
 /// sees every job, if the history is not whole where the record would be.
 pub fn visible(engine: &Engine, user: &str, id: &str) -> Result<(Arc<JobRecord>, bool), RpcError> {
-    shown(&engine.board.state(), user, id, engine.job(id))
+    shown(&engine.viewer(user), id, engine.job(id))
 }
 
 /// What was found, for `user`. Who does not see every job is told the same of all that is not
 /// theirs to see: that the history could not be read for one id would tell it from a hidden one.
 fn shown(
-    state: &State,
-    user: &str,
+    viewer: &Viewer,
     id: &str,
     found: Result<Found, Unreadable>,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
     match found {
-        Ok(Some((record, ended))) if state.may_see(user, &record.user) => Ok((record, ended)),
-        Err(unreadable) if state.sees_every_job(user) => {
+        Ok(Some((record, ended))) if viewer.sees(&record.user, &record.job) => Ok((record, ended)),
+        Err(unreadable) if viewer.sees_all => {
             Err(RpcError::new(ErrorCode::Internal, unreadable.to_string()))
         }
         _ => Err(RpcError::unknown_job_id(id)),
@@ -45,17 +45,23 @@ pub fn object(engine: &Engine, user: &str, record: &JobRecord, ended: bool) -> R
         return ResultObject::unfinished(&record.job);
     }
     let mut result = job::result_of(record);
-    if user == &*record.user {
-        fill_in_secrets(engine, record, &mut result);
-    }
+    fill_in_secrets(engine, user, record, &mut result);
     result
 }
 
 /// Derives the secrets of a result again for the user whose job it was.
-fn fill_in_secrets(engine: &Engine, record: &JobRecord, result: &mut ResultObject) {
+fn fill_in_secrets(engine: &Engine, user: &str, record: &JobRecord, result: &mut ResultObject) {
     let state = engine.board.state();
     let Some(Value::Object(output)) = &mut result.result_output else { return };
-    for secret in shown_still(&state, &record.job, engine.board.clock_us()) {
+    let secrets = shown_still(&state, &record.job, engine.board.clock_us());
+    if secrets.is_empty() || !engine.viewer(user).owns(&record.user, &record.job) {
+        return;
+    }
+    let until = record.stages.finished.map(|end| end.0.saturating_add_unsigned(job::DERIVED_US));
+    if until.is_some_and(|until| until < engine.expiry_clock().wall.0) {
+        return;
+    }
+    for secret in secrets {
         let made = engine.keys.cluster.derive(&secret.purpose, &secret.subject, &secret.nonce);
         if let Ok(made) = made {
             output.insert(secret.field.clone(), json!(secret.shown(made.expose())));
@@ -100,7 +106,9 @@ mod tests {
             serde_json::from_value(tiebeamd_store::history::fixture::job(3)).expect("a record");
         let record: Arc<JobRecord> = Arc::new(record);
         let told = |user: &str, found: Result<Found, Unreadable>| {
-            shown(&state, user, "11.7", found).map(drop).map_err(|error| error.code)
+            shown(&Viewer::new(&state, user, 0), "11.7", found)
+                .map(drop)
+                .map_err(|error| error.code)
         };
         let hidden = || Ok(Some((record.clone(), true)));
         let unknown = Err(ErrorCode::UnknownJobId);

@@ -5,7 +5,7 @@
 //! the long path where not; what is decided on the way is in [`tiebeam_executor::submit`].
 //! Everything from here on runs in a task of its own: a client that goes away stops nothing.
 
-use super::execute;
+use super::{execute, limits};
 use crate::engine::Engine;
 use crate::pipeline::world::WorldFacts;
 use crate::state::proposer::ProposeError;
@@ -15,7 +15,6 @@ use tiebeam_core::State;
 use tiebeam_core::admit::Kwargs;
 use tiebeam_core::declaration::{Declaration, Params, Principal, Way};
 use tiebeam_core::proposal::{Body, Submission};
-use tiebeam_core::start::DEFERRED_MAX;
 use tiebeam_executor::faults::Sound;
 pub use tiebeam_executor::submit::Started;
 use tiebeam_executor::submit::{self, Again, Answered, Attempts, Caller, Declined};
@@ -24,7 +23,7 @@ use tiebeam_jobs::{Job, reserved};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::report;
-use tiebeam_proto::{ErrorCode, Kind, RpcError, canonical};
+use tiebeam_proto::{ErrorCode, RpcError, canonical};
 use tiebeamd_front::seam::{Call, Source};
 
 /// A call that passed its checks, and the job that it is for.
@@ -123,6 +122,10 @@ pub async fn start_owed(
 async fn start_admitted(engine: &Arc<Engine>, admitted: Admitted) -> Result<Started, RpcError> {
     let state = engine.board.state();
     if let Some(id) = admitted.call.made_before(&state) {
+        if !engine.viewer(&admitted.call.user).owns(&admitted.call.user, &id) {
+            let text = "a deleted user of your name has used this `request_id`";
+            return Err(RpcError::invalid("request_id", text).hint("give another one"));
+        }
         return Ok(Started { id, record: None });
     }
     (admitted.job.declaration.state_check)(
@@ -130,8 +133,7 @@ async fn start_admitted(engine: &Arc<Engine>, admitted: Admitted) -> Result<Star
         principal(engine, &admitted.call.user),
         &admitted.call.params,
     )?;
-    check_room(engine, admitted.job.declaration.kind)?;
-    check_deferred(&state, &admitted.call)?;
+    limits::check(engine, &state, &admitted.call)?;
     let engine = engine.clone();
     let task = tokio::spawn(async move { run(&engine, admitted).await });
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
@@ -195,7 +197,7 @@ impl Asker {
 }
 
 fn principal<'a>(engine: &Engine, user: &'a str) -> Principal<'a> {
-    Principal { user, clock_us: engine.board.clock_us() }
+    Principal { user, now: engine.expiry_clock() }
 }
 
 fn admit(
@@ -267,18 +269,6 @@ fn internal(what: &str, error: &dyn std::error::Error) -> RpcError {
     RpcError::new(ErrorCode::Internal, format!("cannot {what}"))
 }
 
-fn check_room(engine: &Engine, kind: Kind) -> Result<(), RpcError> {
-    if engine.space.is_spent() {
-        return Err(RpcError::new(ErrorCode::TooBusy, "the disk of this node is full")
-            .hint("make room; reads with `volatile` go on, for they leave no record"));
-    }
-    if kind == Kind::Read || engine.space.is_enough() {
-        return Ok(());
-    }
-    Err(RpcError::new(ErrorCode::TooBusy, "the disk of this node is nearly full")
-        .hint("make room, or lower disk.free_bytes_min; reads go on"))
-}
-
 async fn run(engine: &Arc<Engine>, admitted: Admitted) -> Result<Started, RpcError> {
     let state = engine.board.state();
     match engine.flight.reserve(&state, &admitted.call) {
@@ -299,6 +289,7 @@ async fn queue(
         state,
         call.declaration.way == Way::Once || state.has_conflict(&call.locks),
     )?;
+    limits::check_waiting_bytes(state, call)?;
     let inputs = sealed_inputs(engine, &call.params)?;
     let submission = submission(engine, call, state, Some(inputs))?;
     propose_call(engine, call, Body::Submit(Box::new(submission)))
@@ -337,15 +328,6 @@ async fn one_entry(
             Again::Plan => engine.metrics.replans.inc(),
         };
     }
-}
-
-fn check_deferred(state: &State, call: &submit::Admitted) -> Result<(), RpcError> {
-    let own = state.deferred.iter().filter(|job| *state.jobs[*job].record.user == *call.user);
-    if call.kwargs.not_before.is_some() && own.count() >= DEFERRED_MAX {
-        let text = format!("{DEFERRED_MAX} of your jobs wait for their time; cancel some");
-        return Err(RpcError::invalid("not_before", text));
-    }
-    Ok(())
 }
 
 /// Proposes; `None` if the plan was stale.

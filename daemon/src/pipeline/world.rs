@@ -14,10 +14,11 @@ use crate::upkeep::health;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tiebeam_core::apply::incarnate::GAP;
 use tiebeam_core::apply::retention::TREE_EVERY;
+use tiebeam_core::expiry::Now;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::proposal::{Acquire, Body};
 use tiebeam_core::{Path, State, Tree, diff};
@@ -26,6 +27,7 @@ use tiebeam_devices::firmware::depot::Errand;
 use tiebeam_devices::order::{Survey, Surveyed};
 use tiebeam_executor::command::{recorded, unasked};
 use tiebeam_jobs::JobError;
+use tiebeam_jobs::reader::Reading;
 use tiebeam_jobs::world::{
     CertificateOffer, CheckedCertificate, CommandWish, DebugFound, DebugWish, DerivedSecret, Life,
     Part, SealedSecret, World,
@@ -44,6 +46,13 @@ const LOOK_BACK_MAX: u64 = 2 * TREE_EVERY;
 /// The turn of whoever looks through the whole history: that takes a thread for minutes, and logins
 /// wait for one of the same few.
 static LONG_LOOK: Semaphore = Semaphore::const_new(1);
+
+/// Scans of `what_happened` and `config_log` at once: half of the cores. Two at least, so that one
+/// long scan does not hold up all others.
+static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(2, usize::from);
+    Semaphore::new((cores / 2).clamp(2, 4))
+});
 
 /// What a member gets beyond an election timeout to take leadership over.
 const HAND_OVER_MARGIN: Duration = Duration::from_millis(200);
@@ -160,9 +169,19 @@ impl World for JobWorld {
         DerivedSecret { hash: hash.unwrap_or_default(), nonce }
     }
 
-    fn revisions(&self, below: Option<u64>, limit: usize) -> Result<Vec<Arc<JobRecord>>, JobError> {
-        records::revisions(&self.engine, below, limit)
-            .map_err(|error| failed("read the history", &error))
+    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool {
+        let keys = &self.engine.keys.cluster;
+        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
+        // A removed node has the older keys, so a secret under one of them is sealed anew.
+        keys.is_of_newest(sealed) && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
+    }
+
+    fn first_job_of(&self, user: &str) -> u64 {
+        self.engine.first_job_of(user)
+    }
+
+    fn expiry_clock(&self) -> Now {
+        self.engine.expiry_clock()
     }
 
     fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
@@ -170,17 +189,12 @@ impl World for JobWorld {
             .map_err(|error| failed("read the history", &error))
     }
 
-    fn records(
-        &self,
-        since: Time,
-        off_us: i64,
-    ) -> BoxFuture<'static, Result<Vec<(u64, Seen)>, JobError>> {
+    fn read_history(&self, reading: Reading) -> BoxFuture<'static, Result<Value, JobError>> {
         let engine = self.engine.clone();
+        let off_us = self.clock_error_us();
         Box::pin(async move {
-            let read =
-                tokio::task::spawn_blocking(move || past::records(&engine, since, off_us)).await;
-            let read = read.map_err(|_| JobError::failed("the search was stopped"))?;
-            read.map_err(|error| failed("read the history", &error))
+            let read = in_turn(&SCANS, move || reading(&past::Reader::new(&engine, off_us))).await;
+            read.unwrap_or_else(|_| Err(JobError::failed("the search was stopped")))
         })
     }
 
@@ -208,7 +222,8 @@ impl World for JobWorld {
         let (mut tree, mut at) = self.nearest_tree(&state, revision)?;
         let mut steps = 0;
         while at > revision {
-            let records = self.revisions(Some(at + 1), 256)?;
+            let records = records::revisions(&self.engine, Some(at + 1), 256)
+                .map_err(|error| failed("read the history", &error))?;
             for record in &records {
                 if record.result.result_revision != Some(at) || steps > LOOK_BACK_MAX {
                     return Err(unknown());
@@ -286,7 +301,7 @@ impl World for JobWorld {
     fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
         let engine = self.engine.clone();
         Box::pin(async move {
-            let verified = in_turn(move || health::verify_history(&engine)).await;
+            let verified = in_turn(&LONG_LOOK, move || health::verify_history(&engine)).await;
             verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
         })
     }
@@ -447,12 +462,13 @@ impl JobWorld {
     }
 }
 
-/// Does something that takes minutes once nobody else does. The turn goes with the work, which goes
+/// Does long blocking work once it has a turn. The turn goes with the work, which goes
 /// on when nobody waits for it any more.
 async fn in_turn<T: Send + 'static>(
+    turns: &'static Semaphore,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    let turn = LONG_LOOK.acquire().await;
+    let turn = turns.acquire().await;
     let work = move || {
         let done = work();
         drop(turn);
@@ -503,12 +519,12 @@ mod tests {
     async fn who_verifies_the_history_takes_one_thread_however_often_it_is_asked_for() {
         let (go_on, waits) = std::sync::mpsc::channel::<()>();
         let (begun, begins) = tokio::sync::oneshot::channel();
-        let first = tokio::spawn(in_turn(move || {
+        let first = tokio::spawn(in_turn(&LONG_LOOK, move || {
             let _ = begun.send(());
             let _ = waits.recv();
         }));
         begins.await.unwrap();
-        let second = tokio::spawn(in_turn(|| ()));
+        let second = tokio::spawn(in_turn(&LONG_LOOK, || ()));
         assert!(LONG_LOOK.try_acquire().is_err(), "the second one waits");
         drop(go_on);
         first.await.unwrap().unwrap();

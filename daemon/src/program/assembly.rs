@@ -117,6 +117,7 @@ impl Own {
             board.clone(),
             role_seen,
             election_timeout(&self.settings),
+            self.settings.peer.addresses_by_node().unwrap_or_default(),
         ));
         let desk = Arc::new(Desk::new(cluster.clone(), queue.0.clone()));
         let end = CancellationToken::new();
@@ -133,11 +134,10 @@ impl Own {
         members: Members,
     ) -> Result<Parts, NodeError> {
         let Own { data, identity, settings } = self;
-        let node_id = identity.node_id;
         let Stored { keys, recovered, alone, history } = stored;
-        let metrics = Arc::new(Metrics::default());
         let tls = serving::tls(&data, &keys, recovered.state()).map_err(NodeError::Certificates)?;
-        let users = Arc::new(StateUsers::new(board.clone(), identity.cluster_id.clone()));
+        let cluster_id = identity.cluster_id.clone();
+        let users = Arc::new(StateUsers::new(board.clone(), members.cluster.clone(), cluster_id));
         let notices = Arc::new(Notices::open(&data));
         let auth = Authenticator::new(users, keys.cluster.clone(), notices.clone());
         let auth = auth.map_err(NodeError::Keys)?;
@@ -147,13 +147,14 @@ impl Own {
         let wiring = Wiring {
             board: board.clone(),
             history: history.handle.clone(),
-            metrics: metrics.clone(),
+            metrics: Arc::new(Metrics::default()),
             stamp: stamp.clone(),
             outbox: Arc::new(ClusterOutbox(members.cluster.clone())),
             queue: members.queue,
             role: members.role,
         };
-        let volatile = VolatileResults::new(node_id, recovered.term());
+        let metrics = wiring.metrics.clone();
+        let volatile = VolatileResults::new(identity.node_id, recovered.term());
         let replica = recovered.start(&settings, wiring).map_err(NodeError::Replica)?;
         let inbox = Box::new(replica.inbox());
         let engine = Arc::new(Engine {
@@ -166,7 +167,7 @@ impl Own {
             settings: ArcSwap::from_pointee(settings),
             keys,
             board,
-            proposer: Proposer::new(inbox, node_id, jobs_waiting.clone(), stamp),
+            proposer: Proposer::new(inbox, identity.node_id, jobs_waiting.clone(), stamp),
             cluster: members.cluster,
             members_facts: ArcSwap::default(),
             role: replica.role(),
@@ -180,6 +181,9 @@ impl Own {
             volatile,
             subscriptions: Default::default(),
             waiting: Default::default(),
+            first_jobs: Default::default(),
+            read_parameters: Default::default(),
+            logouts: Default::default(),
             published: Default::default(),
             metrics,
             tls,
@@ -189,8 +193,7 @@ impl Own {
             identity,
         });
         members.desk.open(&engine);
-        tasks::spawn(&engine, "load", keeper::note_load(engine.clone(), jobs_waiting));
-        keeper::report_each_batch(&engine);
+        start_reports(&engine, jobs_waiting);
         Ok(Parts { engine, replica, history, job_files, raft, alone, peers_end: members.end })
     }
 }
@@ -249,6 +252,11 @@ async fn stop_forgotten(engine: Arc<Engine>, found: Vec<Found>) {
 fn forgotten(state: &State, mut found: Vec<Found>) -> Vec<Found> {
     found.retain(|one| one.state == FoundState::Running && spread::is_past(state, &one.job));
     found
+}
+
+fn start_reports(engine: &Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+    tasks::spawn(engine, "load", keeper::note_load(engine.clone(), jobs_waiting));
+    keeper::report_each_batch(engine);
 }
 
 fn start_job_files(

@@ -1,12 +1,15 @@
 //! Why a node does not run.
 
-use crate::home::hygiene::HygieneError;
+use crate::home::hygiene::{self, HygieneError};
 use crate::home::identity::IdentityError;
 use crate::home::keys::KeyError;
 use crate::home::settings::SettingsError;
 use crate::state::start::ReplicaError;
 use crate::upkeep::certificates::serving::CertificatesError;
-use std::path::PathBuf;
+use nix::unistd::{Uid, User};
+use std::error::Error;
+use std::io;
+use std::path::{Path, PathBuf};
 use tiebeam_replica::recovery::RecoveryError;
 use tiebeamd_front::FrontError;
 use tiebeamd_host::HostError;
@@ -25,6 +28,22 @@ pub enum NodeError {
         .0.display()
     )]
     Identity(PathBuf, #[source] IdentityError),
+    /// A file of the data folder is another user's.
+    #[error(
+        "{} belongs to {owner}, and the daemon runs as {own}. As root, run: chown -R {own} {}",
+        .file.display(),
+        .data.display()
+    )]
+    Owner {
+        /// The data folder.
+        data: PathBuf,
+        /// The first such file.
+        file: PathBuf,
+        /// Its owner.
+        owner: String,
+        /// The daemon's user.
+        own: String,
+    },
     /// The settings are wrong.
     #[error("the settings are wrong")]
     Settings(#[source] SettingsError),
@@ -80,7 +99,27 @@ pub enum NodeError {
     JobFiles(#[source] std::io::Error),
 }
 
+fn user_name(uid: Uid) -> String {
+    User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
+}
+
 impl NodeError {
+    /// The error that names a wrong owner, if that is why a permission was denied.
+    #[must_use]
+    pub fn or_wrong_owner(self, data: &Path) -> NodeError {
+        let mut causes =
+            std::iter::successors(Some(&self as &dyn Error), |error| (*error).source());
+        let is_denied = causes.any(|cause| {
+            cause.downcast_ref::<io::Error>().map(io::Error::kind)
+                == Some(io::ErrorKind::PermissionDenied)
+        });
+        let Some((file, owner)) = is_denied.then(|| hygiene::foreign_file(data)).flatten() else {
+            return self;
+        };
+        let owner = user_name(Uid::from_raw(owner));
+        NodeError::Owner { data: data.to_owned(), file, owner, own: user_name(Uid::effective()) }
+    }
+
     /// Whether what is kept is damaged, so that trying again is of no use and the node must say
     /// what it found.
     pub fn is_damage(&self) -> bool {

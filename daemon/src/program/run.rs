@@ -51,6 +51,10 @@ const LAST_ANSWERS_WAIT: Duration = Duration::from_millis(100);
 /// # Errors
 /// See [`NodeError`].
 pub fn run(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
+    run_node(data, flags).map_err(|error| error.or_wrong_owner(data))
+}
+
+fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
     hygiene::harden().map_err(NodeError::Hygiene)?;
     // Before the front counts them.
     tiebeamd_host::open_files::raise();

@@ -108,6 +108,22 @@ impl Service for Node {
         crate::service::alone::is_asked(method, params) && self.place() == Place::NoMaster
     }
 
+    fn is_read_only(&self, method: &str, params: &Params) -> bool {
+        if method != "job_exec" {
+            return matches!(
+                method,
+                "job_info" | "job_result" | "job_output" | "job_history" | "job_file"
+            );
+        }
+        let name = match params {
+            Params::Positional(list) => list.first(),
+            Params::Named(map) => map.get("name"),
+        };
+        let level = self.engine().board.state().feature_level;
+        let job = name.and_then(Value::as_str).and_then(|name| tiebeam_jobs::find_at(name, level));
+        job.is_some_and(|job| job.declaration.kind == tiebeam_proto::Kind::Read)
+    }
+
     fn methods(&self) -> Vec<&'static str> {
         methods::METHODS.iter().map(|method| method.name).collect()
     }

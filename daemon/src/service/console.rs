@@ -49,13 +49,21 @@ pub async fn open_session(
         Proof::Login(credentials) => log_in(engine.clone(), credentials, source).await?,
         Proof::Code(code) => log_in_by_code(&engine, &code, source).await?,
     };
-    let (state, now_us, idle_s) =
-        (engine.board.state(), engine.board.clock_us(), engine.settings.load().console.idle_s);
+    let state = engine.board.state();
+    let now = engine.expiry_clock();
+    let now_us = now.clock_us;
+    let idle_s = engine.settings.load().console.idle_s;
     // No session outlives the login that it was made from.
     let ends_us =
         caller.expires_us.unwrap_or(u64::MAX).min(now_us + token::TTL_DEFAULT_S * 1_000_000);
-    let mut claims = token::Claims::new(&caller.user, caller.credential_revision, ends_us)
-        .map_err(|_| LoginError::NoMaster)?;
+    let mut claims = token::Claims::new(
+        &caller.user,
+        caller.credential_revision,
+        ends_us,
+        now,
+        state.feature_level,
+    )
+    .map_err(|_| LoginError::NoMaster)?;
     claims.bound = Some(token::Bound::new(&key, now_us + idle_s * 1_000_000));
     match &caller.via {
         // With one id, a logout also ends the tokens from before a renewal.

@@ -322,6 +322,7 @@ mod tests {
         let record = tiebeamd_store::history::fixture::job(3 * sequence);
         Job {
             start: None,
+            is_account_deleted: false,
             sequence,
             record: serde_json::from_value(record).unwrap(),
             stage: Stage::Finished,

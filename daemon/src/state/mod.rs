@@ -12,6 +12,7 @@ pub mod apply;
 pub mod board;
 pub mod counters;
 pub mod gathered;
+mod halt;
 pub mod log_writer;
 mod memory;
 pub mod progress;

@@ -507,7 +507,7 @@ impl RaftThread {
                 self.give_up_stalled();
             }
             Output::Halted(halt) => {
-                let why = std::io::Error::other(format!("{halt:?}"));
+                let why = std::io::Error::other(super::halt::explained(halt));
                 stop_the_node("the replica halted", &why);
             }
             Output::MembersChanged { membership, .. } => {

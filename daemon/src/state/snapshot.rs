@@ -27,6 +27,8 @@ const EVERY_ENTRIES: u64 = 100_000;
 /// Entries between two snapshots when they are cheap: what is replayed at a start then takes about
 /// 100 ms, at some 40 µs an entry.
 const CHEAP_ENTRIES: u64 = 2_500;
+/// The same in bytes of log, for few large entries.
+const CHEAP_BYTES: u64 = 2 << 20;
 /// Snapshots that come earlier may take this part of the time: 1 in 20.
 const CHEAP_SHARE: u32 = 20;
 /// Shortest pause between two snapshots that come earlier.
@@ -108,7 +110,7 @@ impl Snapshotter {
             Some(last) => last.elapsed() >= pause,
             None => applied >= self.replay_to,
         };
-        self.entries >= CHEAP_ENTRIES && rested
+        (self.entries >= CHEAP_ENTRIES || self.bytes >= CHEAP_BYTES) && rested
     }
 
     /// Counts applied entries; takes a snapshot when there are enough.

@@ -7,6 +7,7 @@ pub mod certificates;
 pub mod disk_space;
 pub mod events;
 pub mod feeds;
+mod hand_edit;
 pub mod health;
 pub mod images;
 pub mod members;

@@ -35,9 +35,9 @@ pub async fn clock(engine: &Engine) {
 }
 
 /// Tells of a hand edit, as often as it takes.
-pub fn hand_edit(engine: &Arc<Engine>, revision: u64, kept: Option<String>) {
+pub fn hand_edit(engine: &Arc<Engine>, revision: u64, kept: Option<String>, paths: Vec<String>) {
     let engine = engine.clone();
-    let notice = Notice::HandEdit { node: engine.identity.node_id, revision, kept };
+    let notice = Notice::HandEdit { node: engine.identity.node_id, revision, kept, paths };
     tokio::spawn(async move {
         for _ in 0..TRIES {
             if tell_master(&engine, Body::Notice(notice.clone())).await {

@@ -252,7 +252,8 @@ fn keep_aside(engine: &Arc<Engine>, folder: &Path, revision: u64) {
     let kept = std::fs::rename(folder.join(FILE), &aside);
     let name = aside.file_name().filter(|_| kept.is_ok());
     let name = name.map(|name| name.to_string_lossy().into_owned());
-    crate::upkeep::notices::hand_edit(engine, revision, name);
+    let paths = super::hand_edit::changed_paths(folder, &aside).unwrap_or_default();
+    crate::upkeep::notices::hand_edit(engine, revision, name, paths);
     match kept {
         Ok(()) => tracing::warn!(
             kept = %aside.display(), revision,

@@ -11,8 +11,10 @@ use tiebeam_core::level;
 use tiebeam_core::proposal::Body;
 use tiebeam_core::told::{Fact, Seen};
 
-/// How often facts about access are proposed. Events are at once.
+/// Interval for collecting the counts of repeated logins and denials.
 const EVERY: Duration = Duration::from_secs(5);
+/// A fact about access waits this long for others, so that a flood makes few entries.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// How soon that is tried again without a master.
 const AGAIN: Duration = Duration::from_secs(1);
 /// Longest wait for an entry that is in the log to be applied here.
@@ -33,8 +35,13 @@ pub fn event_after(engine: &Engine, after: u64, seen: Seen) {
 pub async fn keep(engine: Arc<Engine>) {
     let mut pause = EVERY;
     loop {
+        let access_batch = async {
+            engine.notices.access_added().await;
+            tokio::time::sleep(BATCH_DELAY).await;
+        };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
+            () = access_batch => {}
             () = engine.notices.pressing() => {}
             () = engine.stop.cancelled() => return,
         }

@@ -1,14 +1,14 @@
 //! Answers: what was asked for, in the first lines.
 
 use super::outages::{Outage, outages};
-use super::rows::{self, RowKind, shown};
-use super::{Names, Placed, Row, Seen};
+use super::rows::{self, shown};
+use super::{Names, Placed, Row, Seen, Tally, narrow};
 use crate::Outcome;
 use crate::record::Change;
 use crate::time::Time;
 use std::collections::BTreeMap;
 
-/// Failures that an answer names.
+/// Hand edits that an answer names.
 const NAMED: usize = 3;
 
 /// A node that was killed was last known to be there up to this much before.
@@ -16,13 +16,34 @@ const LAST_THERE_US: i64 = 6_000_000;
 
 /// What went wrong, and how much happened.
 pub fn in_general(placed: &[Placed], rows: &[Row], names: &Names) -> Vec<String> {
+    let mut answers = incidents(placed, names);
+    answers.push(counts(rows));
+    answers
+}
+
+/// Outages that nobody meant, open problems, and hand edits.
+pub fn incidents(placed: &[Placed], names: &Names) -> Vec<String> {
     let all = outages(placed);
     let wrong = all.iter().filter(|outage| !outage.is_meant || outage.heir.is_some());
     let mut answers: Vec<String> = all_off(&all, names).into_iter().collect();
     answers.extend(wrong.map(|outage| outage.text(names)));
     answers.extend(problems(placed, names));
-    answers.push(counts(rows));
+    answers.extend(hand_edits(placed, names));
     answers
+}
+
+/// The last edits of the published configuration.
+pub fn hand_edits(placed: &[Placed], names: &Names) -> Vec<String> {
+    let edits = placed.iter().rev().filter(|one| one.seen.is("hand_edit")).take(NAMED);
+    let text = |one: &Placed| {
+        let node = super::name_of(names, one.seen.node.unwrap_or_default());
+        let detail = one.seen.text.as_deref().unwrap_or_default();
+        format!(
+            "cluster.yaml on {node} was edited by hand, and put back at {}: {detail}.",
+            one.time
+        )
+    };
+    edits.map(text).collect()
 }
 
 /// The time in which no node was there, if there was one.
@@ -55,54 +76,16 @@ fn problems(placed: &[Placed], names: &Names) -> Vec<String> {
     open.values().map(text).collect()
 }
 
-fn many(count: u64, one: &str, more: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { more })
-}
-
 /// How much of each kind there was, failures by who and from where.
 pub fn counts(rows: &[Row]) -> String {
-    let of = |kind| rows.iter().filter(|row| row.kind == kind).map(|row| row.count).sum::<u64>();
-    let mut parts = Vec::new();
-    let mut add = |count: u64, one: &str, more: &str| {
-        if count > 0 {
-            parts.push(many(count, one, more));
-        }
-    };
-    add(of(RowKind::Failed), "job failed", "jobs failed");
-    add(of(RowKind::Change), "change", "changes");
-    add(of(RowKind::Act), "act on nodes", "acts on nodes");
-    parts.extend(failed_logins(rows));
-    let unnamed: u64 =
-        rows.iter().filter(|row| row.what == "suppressed").map(|row| row.count).sum();
-    parts
-        .extend((unnamed > 0).then(|| format!("{unnamed} attempts from too many sources to name")));
-    match (parts.is_empty(), rows.is_empty()) {
-        (true, true) => "Nothing happened.".to_owned(),
-        (true, false) => "No job changed anything or failed.".to_owned(),
-        (false, _) => format!("{}.", parts.join(", ")),
-    }
+    let quiet = if rows.is_empty() { NOTHING } else { NO_CHANGE };
+    Tally::from_iter(rows).sentence().unwrap_or_else(|| quiet.to_owned())
 }
 
-fn failed_logins(rows: &[Row]) -> Vec<String> {
-    let mut failures: BTreeMap<(&str, &str), u64> = BTreeMap::new();
-    for row in rows.iter().filter(|row| row.what == "login_failed") {
-        *failures.entry((&row.who, &row.text)).or_default() += row.count;
-    }
-    let mut failures: Vec<_> = failures.into_iter().collect();
-    failures.sort_by_key(|((user, _), count)| (*user != "root", std::cmp::Reverse(*count)));
-    let rest: u64 = failures.iter().skip(NAMED).map(|(_, count)| count).sum();
-    let mut texts: Vec<String> = failures
-        .iter()
-        .take(NAMED)
-        .map(|((who, source), count)| {
-            format!("{} as {who} from {source}", many(*count, "failed login", "failed logins"))
-        })
-        .collect();
-    if rest > 0 {
-        texts.push(many(rest, "other failed login", "other failed logins"));
-    }
-    texts
-}
+/// The answer about a period without a row.
+pub const NOTHING: &str = "Nothing happened.";
+/// The answer about a period that has only logins, events and reads.
+pub const NO_CHANGE: &str = "No job changed anything or failed.";
 
 /// Who gave a path its value, and what was there before. `made` are the jobs that changed it, the
 /// newest first; `now` is the value.
@@ -112,18 +95,21 @@ pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
         return vec![format!("{path} is {value} now; no change of it up to then was found.")];
     };
     let mut answer = format!("{value} since {}: {}.", last.at(), author(last));
-    if let Some(change) = last.change.iter().find(|change| touches(change, path)) {
+    if let Some(change) = last.change.iter().find_map(|change| narrow(change, path)) {
         let old = change.old.as_ref().map_or_else(|| "nothing".to_owned(), shown);
         let old = if change.path == path { old } else { format!("{} was {old}", change.path) };
-        let by = made.get(1).map(|one| format!(": {}", author(one))).unwrap_or_default();
-        answer.push_str(&format!(" Before that {old}{by}."));
+        let wrote_it =
+            |one: &&&Seen| one.change.iter().any(|earlier| narrow(earlier, &change.path).is_some());
+        let by = made.iter().skip(1).find(wrote_it).map(|one| format!(": {}", author(one)));
+        answer.push_str(&format!(" Before that {old}{}.", by.unwrap_or_default()));
     }
     vec![answer]
 }
 
 /// Who did it, by which job, and why.
-fn author(seen: &Seen) -> String {
-    let parts = [seen.user.as_ref(), seen.job.as_ref(), seen.reason.as_ref()];
+pub fn author(seen: &Seen) -> String {
+    let deferral = rows::deferral(seen);
+    let parts = [&seen.user, &seen.job, &seen.reason, &deferral];
     parts.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
@@ -138,6 +124,15 @@ pub fn touches(change: &Change, path: &str) -> bool {
 
 /// The last outage or problem of a node, and what ran there when that began.
 pub fn of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
+    let mut answers = incidents_of_node(node, placed, names);
+    if answers.is_empty() {
+        answers.push(format!("{} was there all the time.", super::name_of(names, node)));
+    }
+    answers
+}
+
+/// As [`of_node`], but empty if nothing went wrong there.
+pub fn incidents_of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
     let own = |outage: &Outage| outage.node == node;
     let mut answers = Vec::new();
     if let Some(outage) = outages(placed).into_iter().rfind(own) {
@@ -153,9 +148,7 @@ pub fn of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
     let own_rows = |one: &Placed| one.seen.node == Some(node);
     let own: Vec<Placed> = placed.iter().filter(|one| own_rows(one)).cloned().collect();
     answers.extend(problems(&own, names));
-    if answers.is_empty() {
-        answers.push(format!("{} was there all the time.", super::name_of(names, node)));
-    }
+    answers.extend(hand_edits(&own, names));
     answers
 }
 
@@ -174,23 +167,7 @@ fn ran_at(placed: &[Placed], node: u32, at: Time) -> impl Iterator<Item = String
 
 /// What a user did, and what was refused.
 pub fn of_user(user: &str, rows: &[Row]) -> Vec<String> {
-    let own = rows.iter().filter(|row| row.who == user);
-    let count = |wanted: &dyn Fn(&Row) -> bool| -> u64 {
-        own.clone().filter(|row| wanted(row)).map(|row| row.count).sum()
-    };
-    let changes = count(&|row| row.kind == RowKind::Change);
-    let acts = count(&|row| row.kind == RowKind::Act);
-    let refused = count(&|row| row.what == "denied" || row.text.starts_with("declined"));
-    let logins = count(&|row| row.what == "login");
-    let failed = count(&|row| row.what == "login_failed");
-    vec![format!(
-        "{user}: {}, {}, {} refused, {}, {}.",
-        many(changes, "change", "changes"),
-        many(acts, "act on nodes", "acts on nodes"),
-        refused,
-        many(logins, "login", "logins"),
-        many(failed, "failed login", "failed logins"),
-    )]
+    vec![Tally::from_iter(rows.iter().filter(|row| row.who == user)).sentence_about(user)]
 }
 
 /// What a job is to be compared with.
@@ -204,31 +181,40 @@ pub struct Compared<'a> {
     pub upgraded: Vec<String>,
 }
 
+/// The answer about a failed job if nothing differs since it worked.
+pub const UNCHANGED: &str = "Of what it uses nothing was changed since.";
+
 /// How a job ended; of one that failed when it worked last, and what is different since.
 pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String> {
     let (id, name) = (job.job.as_deref().unwrap_or_default(), &job.name);
+    let asked = [&job.user, &job.reason, &rows::deferral(job)];
+    let asked = asked.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ");
+    let started = format!("Started by {asked}.");
     if job.outcome == Some(Outcome::Ok) {
         let done = rows::changes(&job.change);
         let done = if done.is_empty() { String::new() } else { format!(": {done}") };
-        return vec![format!("{name} {id} went well at {}{done}.", job.at())];
+        return vec![format!("{name} {id} went well at {}{done}. {started}", job.at())];
     }
     if job.outcome.is_none() {
-        return vec![format!("{name} {id} has not ended; it was submitted at {}.", job.at())];
+        let at = job.at();
+        return vec![format!("{name} {id} has not ended; it was submitted at {at}. {started}")];
     }
     let failed = rows::failure(job, job.outcome, names);
     let Some(worked) = compared.worked else {
-        return vec![format!("{name} {failed}. It never worked before, as far as is known.")];
+        return vec![format!(
+            "{name} {failed}. It never worked before, as far as is known. {started}"
+        )];
     };
     let worked_id = worked.job.as_deref().unwrap_or_default();
-    let mut answers =
-        vec![format!("{name} {failed}. It worked last at {} ({worked_id}).", worked.at())];
+    let last = format!("It worked last at {} ({worked_id}).", worked.at());
+    let mut answers = vec![format!("{name} {failed}. {last} {started}")];
     for made in &compared.changed {
         let (what, who) = (rows::changes(&made.change), author(made));
         answers.push(format!("Changed since, of what it uses: {what} ({who})."));
     }
     answers.extend(compared.upgraded.iter().map(|text| format!("Different since: {text}.")));
     if answers.len() == 1 {
-        answers.push("Of what it uses nothing was changed since.".to_owned());
+        answers.push(UNCHANGED.to_owned());
     }
     answers
 }

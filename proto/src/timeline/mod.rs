@@ -6,14 +6,18 @@
 //! bound to it by the records. All of it is pure, so whoever has records can use it.
 
 pub mod answers;
+mod changes;
 pub mod order;
 pub mod outages;
 pub mod rows;
 mod seen;
+mod tally;
 
+pub use changes::{narrow, narrowed};
 pub use order::{Placed, in_order};
 pub use rows::{Row, rows};
 pub use seen::Seen;
+pub use tally::Tally;
 
 use std::collections::BTreeMap;
 

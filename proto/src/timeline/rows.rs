@@ -1,5 +1,6 @@
 //! Rows: each thing that happened in a line. Alike ones that follow each other are one row.
 
+use super::changes::{difference, entry};
 use super::{Names, Placed, Seen, name_of};
 use crate::record::{Change, ChangeOp};
 use crate::time::Time;
@@ -10,7 +11,7 @@ use serde_json::Value;
 /// Changes that a row names.
 const CHANGES: usize = 3;
 /// Characters of a value.
-const VALUE_CHARS: usize = 60;
+pub(super) const VALUE_CHARS: usize = 60;
 
 /// What kind of thing a row tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -55,7 +56,7 @@ pub struct Row {
     pub count: u64,
     /// The entry of the raft log that holds its end; 0 before feature level 3.
     pub log: u64,
-    /// The number of its record; 0 in the rows about a path, and before it has one.
+    /// The number of its record; 0 before it has one.
     pub record: u64,
 }
 
@@ -76,16 +77,18 @@ pub fn rows(placed: &[Placed], names: &Names) -> Vec<Row> {
         elections
             .extend(one.seen.node.filter(|_| one.seen.is("master")).map(|node| (one.time, node)));
         row.text.extend(masters(one, &elections, names));
-        let alike = |last: &&mut Row| {
-            let folds = matches!(row.kind, RowKind::Access | RowKind::Event);
-            folds && (&last.who, &last.what, &last.text) == (&row.who, &row.what, &row.text)
-        };
-        match rows.last_mut().filter(alike) {
+        match rows.last_mut().filter(|last| folds(last, &row)) {
             Some(last) => last.count += row.count,
             None => rows.push(row),
         }
     }
     rows
+}
+
+/// Whether two rows that follow each other are shown as one.
+pub fn folds(last: &Row, row: &Row) -> bool {
+    matches!(row.kind, RowKind::Access | RowKind::Event)
+        && (&last.who, &last.what, &last.text) == (&row.who, &row.what, &row.text)
 }
 
 /// The masters of a job that had more than one.
@@ -98,7 +101,8 @@ fn masters(job: &Placed, elections: &[(Time, u32)], names: &Names) -> Option<Str
     (all.len() > 1).then(|| format!(" (masters: {})", all.join(", then ")))
 }
 
-fn row(placed: &Placed, names: &Names) -> Option<Row> {
+/// The row of one record; `None` for a look that went well, and for a dry run.
+pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
     let seen = &placed.seen;
     let new = |kind, who: String, what: &str, text: String| Row {
         time: placed.time,
@@ -136,14 +140,35 @@ fn row(placed: &Placed, names: &Names) -> Option<Row> {
         return None;
     }
     let who = seen.user.clone().unwrap_or_default();
-    let (kind, text) = match seen.outcome {
-        Some(Outcome::Ok) if seen.kind == Some(Kind::Act) => (RowKind::Act, done(seen, names)),
-        // A permit, for one, is no part of the configuration.
-        Some(Outcome::Ok) if seen.change.is_empty() => (RowKind::Change, done(seen, names)),
-        Some(Outcome::Ok) => (RowKind::Change, changes(&seen.change)),
-        outcome => (RowKind::Failed, failure(seen, outcome, names)),
+    let kind = match seen.outcome {
+        Some(Outcome::Ok) if seen.kind == Some(Kind::Act) => RowKind::Act,
+        Some(Outcome::Ok) => RowKind::Change,
+        _ => RowKind::Failed,
     };
+    let text = seen.result.row_text.clone().unwrap_or_else(|| job_text(seen, names));
     Some(new(kind, who, &seen.name, text))
+}
+
+/// What a job did, or what it failed with.
+pub(super) fn job_text(seen: &Seen, names: &Names) -> String {
+    let text = match seen.outcome {
+        // A permit, for one, is no part of the configuration.
+        Some(Outcome::Ok) if seen.kind == Some(Kind::Act) || seen.change.is_empty() => {
+            done(seen, names)
+        }
+        Some(Outcome::Ok) => changes(&seen.change),
+        outcome => failure(seen, outcome, names),
+    };
+    match deferral(seen) {
+        Some(deferral) => format!("{text} ({deferral})"),
+        None => text,
+    }
+}
+
+/// Says that a job began without its user, and when the user asked for it.
+pub(super) fn deferral(seen: &Seen) -> Option<String> {
+    let submitted = seen.scheduling.not_before.and(seen.stages.submitted)?;
+    Some(format!("deferred, submitted at {submitted}"))
 }
 
 /// `node 12` as people call it.
@@ -166,14 +191,20 @@ fn late(seen: &Seen) -> String {
 
 /// What a job failed with, and where.
 pub(super) fn failure(seen: &Seen, outcome: Option<Outcome>, names: &Names) -> String {
-    let failed =
-        |command: &&super::seen::SeenCommand| !matches!(command.result.as_str(), "ok" | "");
-    let nodes: Vec<String> =
-        seen.commands.iter().filter(failed).map(|one| name_of(names, one.node)).collect();
-    let place = if nodes.is_empty() { String::new() } else { format!(" on {}", nodes.join(", ")) };
+    let failed = || seen.commands.iter().filter(|one| !matches!(one.result.as_str(), "ok" | ""));
+    let mut nodes: Vec<String> = failed().map(|one| name_of(names, one.node)).collect();
+    nodes.dedup();
+    let nodes = short(&nodes.join(", "), 4 * VALUE_CHARS);
+    let place = if nodes.is_empty() { nodes } else { format!(" on {nodes}") };
     let word = outcome.map_or("not over", Outcome::name);
     let why = seen.result.result_desc.as_deref().unwrap_or("no reason was given");
-    format!("{word}{place}: {}", short(why.lines().next().unwrap_or_default(), 4 * VALUE_CHARS))
+    let why = short(why.lines().next().unwrap_or_default(), 4 * VALUE_CHARS);
+    // A request to a device prints JSON, from which the job has made its reason.
+    let adds_something = |line: &&str| !line.starts_with('{') && !why.contains(line);
+    match failed().map(|one| one.last_line.as_str()).find(adds_something) {
+        Some(line) => format!("{word}{place}: {why}; it printed \"{line}\""),
+        None => format!("{word}{place}: {why}"),
+    }
 }
 
 /// What an act was about: its short parameters, and where it ran.
@@ -200,27 +231,41 @@ pub fn changes(changes: &[Change]) -> String {
 
 /// One change: `app/web/port: 80 → 8080`.
 pub fn change(change: &Change) -> String {
-    let (old, value) = (change.old.as_ref().map(shown), change.value.as_ref().map(shown));
-    match change.op {
-        ChangeOp::Add => format!("{}: {} (new)", change.path, value.unwrap_or_default()),
-        ChangeOp::Remove => format!("{} removed, was {}", change.path, old.unwrap_or_default()),
-        ChangeOp::Replace => {
-            format!("{}: {} → {}", change.path, old.unwrap_or_default(), value.unwrap_or_default())
+    let path = &change.path;
+    let one = |value: &Option<Value>| value.as_ref().map(|value| entry(path, value));
+    match (change.op, &change.old, &change.value) {
+        (ChangeOp::Add, _, value) => format!("{path}: {} (new)", one(value).unwrap_or_default()),
+        (ChangeOp::Remove, old, _) => {
+            format!("{path} removed, was {}", one(old).unwrap_or_default())
+        }
+        (ChangeOp::Replace, old, value) => {
+            let null = Value::Null;
+            let text = difference(old.as_ref().unwrap_or(&null), value.as_ref().unwrap_or(&null));
+            format!("{path}: {text}")
         }
     }
 }
 
 /// A value in a line.
 pub fn shown(value: &Value) -> String {
-    let text = match value {
-        Value::String(text) => text.replace(['\n', '\t'], " "),
-        Value::Object(map) if map.len() == 1 && map.contains_key("secret") => "a secret".to_owned(),
-        other => other.to_string(),
-    };
-    short(&text, VALUE_CHARS)
+    short(&whole(value), VALUE_CHARS)
 }
 
-fn short(text: &str, chars: usize) -> String {
+/// A value in a line of any length.
+pub(super) fn whole(value: &Value) -> String {
+    let is_commitment = |text: &str| text == "withheld" || text.starts_with("sha256:");
+    match value {
+        Value::String(text) => text.replace(['\n', '\t'], " "),
+        Value::Object(map)
+            if map.len() == 1 && value["secret"].as_str().is_some_and(is_commitment) =>
+        {
+            "a secret".to_owned()
+        }
+        other => other.to_string(),
+    }
+}
+
+pub(super) fn short(text: &str, chars: usize) -> String {
     match text.char_indices().nth(chars) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),

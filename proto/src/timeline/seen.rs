@@ -3,8 +3,11 @@
 use crate::record::Change;
 use crate::time::Time;
 use crate::{Kind, Outcome};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
+
+/// Characters that are kept of a line of output.
+const LINE_CHARS: usize = 200;
 
 /// A record as far as the timeline looks at it.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -112,6 +115,9 @@ pub struct SeenResult {
     pub result_desc: Option<String>,
     /// The revision that it made.
     pub result_revision: Option<u64>,
+    /// The text of the job's row, once [`Seen::condense`] has dropped what it is made from.
+    #[serde(skip)]
+    pub(super) row_text: Option<String>,
 }
 
 /// What the timeline looks at of a command.
@@ -128,6 +134,22 @@ pub struct SeenCommand {
     pub started: Option<Time>,
     /// When it ended.
     pub ended: Option<Time>,
+    /// The last line that it printed.
+    #[serde(rename = "output", deserialize_with = "last_line")]
+    pub last_line: String,
+}
+
+impl SeenCommand {
+    /// Whether the command has ended, and not well.
+    pub fn has_failed(&self) -> bool {
+        !matches!(self.result.as_str(), "ok" | "open" | "")
+    }
+}
+
+fn last_line<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+    let output = Option::<String>::deserialize(input)?.unwrap_or_default();
+    let line = output.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty());
+    Ok(line.unwrap_or_default().chars().filter(|c| !c.is_control()).take(LINE_CHARS).collect())
 }
 
 /// What the timeline looks at of a schedule.
@@ -140,6 +162,8 @@ pub struct SeenScheduling {
     pub master: u32,
     /// The revision that it was planned on.
     pub base_revision: u64,
+    /// The time that the job was deferred to.
+    pub not_before: Option<Time>,
 }
 
 impl Seen {
@@ -183,6 +207,26 @@ impl Seen {
         self.scheduling.locks.contains(&format!("write acts/{device}"))
             || self.scheduling.locks.contains(&format!("write firmware/devices/{device}"))
             || self.change.iter().any(changes)
+    }
+
+    /// The user who cancelled the job.
+    pub fn cancelled_by(&self) -> Option<&str> {
+        let why = self.result.result_desc.as_deref().filter(|_| self.outcome != Some(Outcome::Ok));
+        let rest = why?.strip_prefix("cancelled by ")?;
+        rest.split([' ', ';', ':', ',']).next().filter(|_| !rest.starts_with("the job "))
+    }
+
+    /// Keeps the text of the job's row, and drops what can be large: parameters, changes, commands
+    /// and locks.
+    pub fn condense(&mut self, names: &super::Names) {
+        if self.job.is_some() {
+            self.result.row_text = Some(super::rows::job_text(self, names));
+        }
+        self.parameters = Map::new();
+        self.change = Vec::new();
+        self.commands = Vec::new();
+        self.scheduling.locks = Vec::new();
+        self.result.result_desc = None;
     }
 
     /// Whether it is a look that went well: it decided nothing.

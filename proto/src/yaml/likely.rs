@@ -11,12 +11,21 @@ pub(super) fn cause(text: &str, line: usize) -> Option<&'static str> {
     lines.filter_map(of_line).next()
 }
 
+/// Whether `//` or `/*` follows a comma, a bracket or a quoted text, as in JSON with comments.
+fn has_comment_behind_json(line: &str) -> bool {
+    let comments = line.match_indices("//").chain(line.match_indices("/*"));
+    comments.map(|(at, _)| &line[..at]).any(|before| {
+        let is_outside_quotes = before.matches('"').count() % 2 == 0;
+        is_outside_quotes && before.trim_end().ends_with([',', '{', '[', '}', ']', '"'])
+    })
+}
+
 fn of_line(line: &str) -> Option<&'static str> {
     let words = line.trim_start();
     let indentation = &line[..line.len() - words.len()];
     if words.starts_with("```") {
         Some("the fence of a code block (```) is no part of the file: take both of its lines out")
-    } else if words.starts_with("//") || words.starts_with("/*") {
+    } else if words.starts_with("//") || words.starts_with("/*") || has_comment_behind_json(words) {
         Some(NO_COMMENT)
     } else if line.contains('\u{a0}') {
         Some("a no-break space stands here, as in text from a web page: type a plain space")

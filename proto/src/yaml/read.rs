@@ -13,7 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Reads one document; `None` if there is nothing in it.
 pub(super) fn read(text: &str) -> Result<Option<Node>, YamlError> {
     let events = Parser::new_from_str(text);
-    let mut reader = Reader { text, events, anchors: BTreeMap::new(), left: VALUES_MAX };
+    // A call's text has at most 1 MiB. A larger one is the caller's own file, such as all devices.
+    let left = VALUES_MAX.max(text.len() / 8);
+    let mut reader = Reader { text, events, anchors: BTreeMap::new(), left };
     loop {
         match reader.next()? {
             (Event::StreamStart | Event::DocumentStart(..), _) => {}
@@ -167,11 +169,16 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// What an alias counts towards the limit. A long text counts as many values, because each alias
+/// copies it.
 fn count(node: &Node) -> usize {
+    const TEXT_BYTES_PER_VALUE: usize = 128;
+    let of_member =
+        |(name, node): &(Name, Node)| name.text.len() / TEXT_BYTES_PER_VALUE + count(node);
     match &node.content {
-        Content::Scalar { .. } => 1,
+        Content::Scalar { text, .. } => 1 + text.len() / TEXT_BYTES_PER_VALUE,
         Content::List(items) => 1 + items.iter().map(count).sum::<usize>(),
-        Content::Map(members) => 1 + members.iter().map(|(_, node)| count(node)).sum::<usize>(),
+        Content::Map(members) => 1 + members.iter().map(of_member).sum::<usize>(),
     }
 }
 

@@ -67,8 +67,9 @@ impl Met {
 /// A method, its rule, and arguments that hurt nobody; `JOB` stands for a job of `admin`.
 type Row = (&'static str, Rule, fn(&str) -> Value);
 
-const METHODS: [Row; 27] = [
+const METHODS: [Row; 28] = [
     ("console_code", Rule::LoggedIn, |_| json!([])),
+    ("console_value", Rule::LoggedIn, |_| json!(["80"])),
     ("events", Rule::LoggedIn, |_| json!(["s0", 0])),
     ("job_cancel", Rule::CancelsJob, |job| json!([job])),
     ("job_desc", Rule::LoggedIn, |_| json!(["node_list"])),

@@ -25,7 +25,8 @@ impl Site {
     /// Admits and submits a call; returns the job's id. Only parts have request ids here.
     pub fn start(&mut self, user: &str, job: &str, kwargs: Kwargs) -> Result<String, JobError> {
         let (state, declaration) = (&*self.state, &tiebeam_jobs::find(job).unwrap().declaration);
-        let principal = Principal { user, clock_us: self.now_us() };
+        let principal =
+            Principal { user, now: tiebeam_core::expiry::Now::of_cluster_time(self.now_us()) };
         let protocol = if kwargs.request_id.is_some() { "internal" } else { "jsonrpc" }.to_owned();
         let request = Arc::new(RequestFacts { protocol, ..RequestFacts::default() });
         let caller = Caller { user: user.into(), request, nonce: "00".into(), submitted: Time(0) };

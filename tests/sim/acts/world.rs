@@ -220,14 +220,15 @@ impl World for JobWorld {
         Ok(SealedSecret { text: "sealed".to_owned(), digest: "sha256:00".to_owned() })
     }
     fn progress(&self, _: u8, _: &str) {}
+    fn first_job_of(&self, _: &str) -> u64 {
+        0
+    }
 
     unasked! {
         clock_off_us() -> Option<i64>;
         check_ready_hash(&str) -> Result<(), JobError>;
         derive(&str, &str) -> DerivedSecret;
-        revisions(Option<u64>, usize) -> Result<Vec<Arc<JobRecord>>, JobError>;
         revision(u64) -> Result<Option<Arc<JobRecord>>, JobError>;
-        records(Time, i64) -> Later<Result<Vec<(u64, Seen)>, JobError>>;
         job(&str) -> Result<Option<Seen>, JobError>;
         worked_before(&Seen) -> Result<Option<Seen>, JobError>;
         tree_at(u64) -> Result<Tree, JobError>;

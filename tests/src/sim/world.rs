@@ -180,9 +180,8 @@ impl World for SimWorld {
         DerivedSecret { hash, nonce: self.nonce.clone() }
     }
 
-    fn revisions(&self, below: Option<u64>, limit: usize) -> Result<Vec<Arc<JobRecord>>, JobError> {
-        let newest = below.unwrap_or(self.state.revision + 1).saturating_sub(1);
-        Ok((2..=newest).rev().filter_map(|number| self.record_of(number)).take(limit).collect())
+    fn first_job_of(&self, _: &str) -> u64 {
+        0
     }
 
     fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
@@ -225,10 +224,6 @@ impl World for SimWorld {
 
     fn certificates(&self) -> Value {
         json!({})
-    }
-
-    fn records(&self, _: Time, _: i64) -> BoxFuture<Result<Vec<(u64, Seen)>, JobError>> {
-        Box::pin(async { Ok(Vec::new()) })
     }
 
     fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {

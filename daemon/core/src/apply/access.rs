@@ -2,13 +2,10 @@
 
 use super::Entry;
 use crate::effect::Answer;
-use crate::proposal::{Rehash, Revoke};
+use crate::proposal::{REVOKED_MAX, Rehash, Revoke};
 use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::record::AuditRecord;
-
-/// Tokens whose early end is remembered; a limit against a caller who logs in and out for ever.
-const REVOKED_MAX: usize = 100_000;
 
 impl State {
     pub(super) fn apply_audit(&mut self, entry: &mut Entry, facts: &[AuditRecord]) -> Answer {

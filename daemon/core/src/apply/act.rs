@@ -15,7 +15,7 @@ impl State {
     /// days, and counts the use of a permit.
     pub(super) fn begin_act(&mut self, sequence: u64) -> Result<(), Denied> {
         let job = self.jobs[&sequence].clone();
-        let rule = self.may(&job.record.user, &job.needs)?;
+        let rule = self.may_go_on(&job)?;
         if let Rule::Permit(id) = rule
             && job.needs.scope.as_ref().is_none_or(|scope| scope.paid.is_none())
         {

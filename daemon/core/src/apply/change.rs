@@ -1,6 +1,8 @@
 //! Applying what a plan decided: its reads are compared, its writes make the next revision.
 
+use crate::account::AccountChanges;
 use crate::diff;
+use crate::level;
 use crate::member::JoinToken;
 use crate::notice::ClockNote;
 use crate::path::Path;
@@ -23,6 +25,7 @@ pub(crate) struct Tried {
     pub join_tokens: OrdMap<Arc<str>, JoinToken>,
     pub clocks: OrdMap<u32, ClockNote>,
     pub permits: Permits,
+    pub accounts: AccountChanges,
 }
 
 impl Tried {
@@ -67,6 +70,7 @@ impl State {
             join_tokens: self.join_tokens.clone(),
             clocks: self.clocks.clone(),
             permits: self.permits.clone(),
+            accounts: AccountChanges::default(),
         }
     }
 
@@ -81,6 +85,9 @@ impl State {
             covered = Some(path);
         }
         forget_removed_users(tried);
+        if self.feature_level >= level::ACCOUNTS {
+            end_accounts(&self.config, tried);
+        }
         schema::check(&tried.config, &tried.changes, &tried.credentials, self.feature_level)
     }
 
@@ -96,9 +103,8 @@ impl State {
         match write {
             Write::Set { path, value } => {
                 let at = parsed(path)?;
-                tried.config = tried
-                    .config
-                    .set(&at, value, revision)
+                tried.config = self
+                    .set_within_limit(&tried.config, &at, value)
                     .map_err(|error| refused(path, error.to_string()))?;
                 touched.insert(shows_at(&self.config, &at));
             }
@@ -111,10 +117,11 @@ impl State {
                 touched.insert(at);
             }
             Write::Credential { user, hash, one_time } => {
+                let one_time_until = one_time.as_ref().and_then(|(_, lasts)| self.until(*lasts));
                 let one_time = one_time
                     .as_ref()
                     .map(|(hash, lasts)| (hash.clone(), self.clock_us.saturating_add(*lasts)));
-                let credential = Credential { hash: hash.clone(), one_time };
+                let credential = Credential { hash: hash.clone(), one_time, one_time_until };
                 tried.credentials.insert(Arc::from(user.as_str()), credential);
             }
             Write::CredentialRemove { user } => {
@@ -122,7 +129,8 @@ impl State {
             }
             Write::JoinToken { id, token } => {
                 let expires_us = self.clock_us.saturating_add(token.expires_us);
-                let token = JoinToken { expires_us, ..token.clone() };
+                let token =
+                    JoinToken { expires_us, until: self.until(token.expires_us), ..token.clone() };
                 tried.join_tokens.insert(Arc::from(id.as_str()), token);
             }
             Write::JoinTokenUsed { id, key_hash } => {
@@ -151,8 +159,7 @@ impl State {
 
     fn use_join_token(&self, tried: &mut Tried, id: &str, key_hash: &str) -> Result<(), String> {
         let fits = |token: &&mut JoinToken| {
-            token.used_by.as_ref().is_none_or(|user| user == key_hash)
-                && token.expires_us > self.clock_us
+            token.used_by.as_ref().is_none_or(|user| user == key_hash) && token.is_valid(self.now())
         };
         let token = tried.join_tokens.get_mut(id).filter(fits);
         token.ok_or("the join token was used or has expired")?.used_by = Some(key_hash.to_owned());
@@ -175,6 +182,7 @@ impl State {
         }
         self.revision += 1;
         self.config = tried.config.clone();
+        self.note_accounts(&tried.accounts);
         let touches = |section| tried.changes.iter().any(|change| change.path.starts_with(section));
         if touches("users") || touches("groups") {
             self.forget_permits();
@@ -195,6 +203,24 @@ fn shows_at(config: &Tree, at: &Path) -> Path {
         (top, node) = (top.child(&name), map.get(&name));
     }
     top
+}
+
+/// Drops what belongs to accounts that end, also where a rollback gives the name to another one.
+fn end_accounts(before: &Tree, tried: &mut Tried) {
+    let touches_users =
+        |change: &Change| change.path.is_empty() || change.path.starts_with("users");
+    if !tried.changes.iter().any(touches_users) {
+        return;
+    }
+    tried.accounts = AccountChanges::between(before, &tried.config);
+    for user in &tried.accounts.ended {
+        tried.credentials.remove(user);
+        let tokens = tried.join_tokens.clone().into_iter();
+        tried.join_tokens = tokens.filter(|(_, token)| *token.issuer != **user).collect();
+        let permits = tried.permits.issued.clone().into_iter();
+        tried.permits.issued =
+            permits.filter(|(_, permit)| *permit.to != **user && *permit.by != **user).collect();
+    }
 }
 
 /// A user who goes takes the password along, whichever job it was: one who comes back by a rollback
@@ -219,6 +245,7 @@ mod tests {
     use super::*;
     use crate::fixture;
     use serde_json::json;
+    use tiebeam_proto::time::Time;
 
     #[test]
     fn a_change_leads_back_to_the_tree_before_it() {
@@ -239,10 +266,8 @@ mod tests {
         let token = JoinToken {
             hash: "aa".into(),
             issuer: "admin".into(),
-            role: None,
-            node: None,
             expires_us: 100,
-            used_by: None,
+            ..JoinToken::default()
         };
         state.clock_us = 7;
         let write = Write::JoinToken { id: "t".into(), token };
@@ -254,6 +279,8 @@ mod tests {
         state.keep(&tried);
         assert!(state.try_writes(&[used("n12")]).is_ok(), "its answer may have been lost");
         assert!(state.try_writes(&[used("n13")]).is_err());
+        let after_a_shutdown = State { wall: Time(state.wall.0 + 100), ..state.clone() };
+        assert!(after_a_shutdown.try_writes(&[used("n12")]).is_err());
         state.clock_us = 107;
         assert!(state.try_writes(&[used("n12")]).is_err());
     }

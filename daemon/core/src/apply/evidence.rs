@@ -113,7 +113,7 @@ mod tests {
     }
 
     fn edit() -> Body {
-        Body::Notice(Notice::HandEdit { node: 11, revision: 4, kept: None })
+        Body::Notice(Notice::HandEdit { node: 11, revision: 4, kept: None, paths: Vec::new() })
     }
 
     fn read(record: &Archived) -> Value {

@@ -15,7 +15,7 @@ use crate::member::RaftId;
 use crate::path::{Path, path};
 use crate::permit::Permit;
 use crate::proposal::{Committed, Finish, Header, Plan, Skipped, Submission};
-use crate::state::{Member, State};
+use crate::state::{Credential, Member, State};
 use crate::tree::{Hash, Node, Tree, TreeError, sealed_digest};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -120,7 +120,7 @@ impl State {
     /// The configuration with this one member.
     fn config_of(&self, new: &Incarnation, revision: u64) -> Result<Tree, TreeError> {
         let mut config = self.config.clone();
-        for node in self.nodes_in_config().into_iter().filter(|node| *node != new.node.to_string())
+        for node in self.names_in("nodes").into_iter().filter(|node| *node != new.node.to_string())
         {
             config = config.remove(&path(&["nodes", &node]), revision)?;
         }
@@ -146,13 +146,18 @@ impl State {
                 config = config.remove(&at, revision)?;
             }
         }
+        if new.cause == Cause::Restored {
+            // A backup does not know later logouts. A token ends with a change of its user's entry.
+            for user in self.names_in("users") {
+                config = config.touch(&path(&["users", &user]), revision)?;
+            }
+        }
         Ok(config)
     }
 
-    fn nodes_in_config(&self) -> Vec<String> {
-        let nodes = self.config.get(&path(&["nodes"]));
-        let nodes = nodes.and_then(|nodes| nodes.as_map());
-        nodes.into_iter().flat_map(|map| map.iter()).map(|(name, _)| name.to_string()).collect()
+    fn names_in(&self, section: &str) -> Vec<String> {
+        let entries = self.config.at(&[section]).and_then(|entries| entries.as_map());
+        entries.into_iter().flat_map(|map| map.iter()).map(|(name, _)| name.to_string()).collect()
     }
 
     /// The members that are dropped take along what they know of their commands; a node that joins
@@ -255,6 +260,14 @@ impl State {
         self.members = std::iter::once((new.node, member)).collect();
         // Whoever holds one has the certificate of an authority that may be another now.
         self.join_tokens = imbl::OrdMap::new();
+        if new.cause == Cause::Restored {
+            // A one-time secret may have been used after the backup.
+            let used = |(user, credential): (Arc<str>, Credential)| {
+                (user, Credential { hash: credential.hash, ..Credential::default() })
+            };
+            self.credentials = self.credentials.clone().into_iter().map(used).collect();
+            self.derived = imbl::OrdMap::new();
+        }
         // Cluster time stood still since, and uses may have been spent.
         let is_role = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
         self.permits.issued = self.permits.issued.clone().into_iter().filter(is_role).collect();

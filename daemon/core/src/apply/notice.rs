@@ -28,14 +28,17 @@ impl State {
                     _ => {}
                 }
             }
-            Notice::HandEdit { revision, kept, .. } => {
-                let text = match kept {
+            Notice::HandEdit { revision, kept, paths, .. } => {
+                let mut text = match kept {
                     Some(name) => {
                         let name: String = name.chars().take(NAME_BYTES_MAX).collect();
                         format!("the file of revision {revision}, kept as {name}")
                     }
                     None => format!("the file of revision {revision} was gone"),
                 };
+                if self.feature_level >= crate::level::ACCOUNTS && !paths.is_empty() {
+                    text = format!("{text}; it differs at {}", paths.join(", "));
+                }
                 entry.event(What::of_node(node, "hand_edit", Some(text)));
             }
         }
@@ -77,7 +80,10 @@ mod tests {
         assert!(state.clocks.is_empty(), "nothing is kept of a clock that agrees");
         let stranger = Notice::Clock { node: 99, off_s: Some(90), right: false };
         assert!(told(&mut state, stranger).is_empty());
-        let edit = Notice::HandEdit { node: 11, revision: 4, kept: Some("edited-7.yaml".into()) };
+        let kept = Some("edited-7.yaml".into());
+        let edit = Notice::HandEdit { node: 11, revision: 4, kept, paths: vec!["app/a".into()] };
+        assert!(told(&mut state, edit.clone())[0].ends_with("; it differs at app/a\""));
+        state.feature_level = crate::level::MAKERS;
         for _ in 0..2 {
             let text = "\"hand_edit\" \"the file of revision 4, kept as edited-7.yaml\"";
             assert_eq!(told(&mut state, edit.clone()), [text]);

@@ -90,7 +90,7 @@ impl State {
             return self.end_late(entry, schedule.job, schedule.time);
         }
         let mut job = self.take_waiting(schedule.job);
-        let allowed = self.may(&job.record.user, &job.needs).map(|rule| self.right(rule));
+        let allowed = self.may_go_on(&job).map(|rule| self.right(rule));
         let right = match allowed {
             Ok(right) => right,
             Err(denied) => {

@@ -3,7 +3,7 @@
 use super::Entry;
 use super::change::Tried;
 use crate::effect::Answer;
-use crate::job::{Job, job_id};
+use crate::job::{DERIVED_US, Job, job_id};
 use crate::proposal::{Plan, RunOnce, Submission};
 use crate::requests::Lookup;
 use crate::state::State;
@@ -11,9 +11,6 @@ use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage, limits, time::Time};
-
-/// Cluster time for which a secret in a result may be derived again.
-const DERIVED_US: u64 = 600 * 1_000_000;
 
 impl State {
     pub(super) fn apply_run_once(&mut self, entry: &mut Entry, run: &RunOnce) -> Answer {

@@ -4,7 +4,7 @@ import { address } from "../address.js";
 import { Refusal, read, readOrRefuse, whyNot } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { typed } from "../view/field.js";
-import { isMap, visible } from "../view/json.js";
+import { isMap, isSecret, visible } from "../view/json.js";
 import { time, zoned } from "../view/time.js";
 import { LOG, code, diff } from "../view/value.js";
 import { ACTIONS, action, card, filter, jobLink, table } from "../view/widgets.js";
@@ -19,7 +19,7 @@ const ROLLED_BACK = /^(app|users|groups|settings|schemas|ssl)?(\/|$)/;
 const covers = (outer, path) => !outer || path === outer || path.startsWith(`${outer}/`);
 
 /** @param {unknown} value @returns {value is Record<string, unknown>} */
-const isBranch = (value) => isMap(value) && !["", "secret"].includes(Object.keys(value).join());
+const isBranch = (value) => isMap(value) && Object.keys(value).length > 0 && !isSecret(value);
 
 /** @param {Row} row @param {number} depth @returns {Row[]} */
 function unfold(row, depth) {

@@ -29,12 +29,15 @@ const advised = (row) => /^device_\w+/.exec(row.advice ?? "")?.[0];
  */
 function reason(row, refusals) {
   const { job, params } = row["advice.call"] ?? {};
+  // The strings of an advice are names and keywords, whose fields take them without quotes.
+  const strings = Object.keys(params ?? {}).filter((name) => typeof params[name] === "string");
+  const schemas = Object.fromEntries(strings.map((name) => [name, { type: "string" }]));
   const button =
     advised(row) &&
     action(
       row.advice,
       job,
-      typed(params ?? {}),
+      typed(params ?? {}, schemas),
       job ? "" : refusals.get(advised(row)) || "no permit covers this device",
     );
   return html`${visible(row.reason ?? "")}

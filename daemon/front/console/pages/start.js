@@ -25,6 +25,8 @@ class Form {
   preview;
   /** @type {any} */
   error;
+  /** Warnings about the values in the form. @type {string[]} */
+  doubts = [];
   whyNot = "";
   isBusy = false;
   /** Stays until the form changes, so a second click after a lost answer starts no second job. */
@@ -59,11 +61,16 @@ class Form {
     const data = new FormData(/** @type {HTMLFormElement} */ (document.getElementById("job-form")));
     /** @type {Record<string, unknown>} */
     const params = {};
+    const doubts = [];
     for (const [name, schema] of Object.entries(this.job.schema.properties)) {
       const [typed, file] = data.getAll(name);
       const text = String(typed) || (file instanceof File ? await file.text() : "");
-      if (text) params[name] = valueOf(name, schema, text);
+      if (!text) continue;
+      const { value, warnings } = await valueOf(name, schema, text);
+      params[name] = value;
+      doubts.push(...warnings);
     }
+    this.doubts = doubts;
     return {
       params,
       reason: data.get("-reason") || undefined,
@@ -150,6 +157,7 @@ class Form {
     const rest = all.filter((name, at) => at >= OPEN_FIELDS && !open.includes(name));
     const hint = `Not filled in, because the record keeps no secrets: ${withheld.join(", ")}.`;
     return html`${withheld.length ? notice("doubtful", hint) : null}
+      ${this.doubts.map((doubt) => notice("doubtful", doubt))}
       ${all.filter((name) => !rest.includes(name)).map(one)}
       <div class="field">
         <label for="reason">Reason</label

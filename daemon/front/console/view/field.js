@@ -1,8 +1,8 @@
 // One parameter in a form, by its JSON Schema.
 
-import { Refusal, readIfAllowed } from "../api.js";
+import { Refusal, call, readIfAllowed } from "../api.js";
 import { html, nothing } from "../lib/lit-html.js";
-import { fromTyped, isMap, toTyped } from "./json.js";
+import { isSecret, toTyped } from "./json.js";
 import { prose } from "./widgets.js";
 
 /**
@@ -34,17 +34,27 @@ export async function choices(name) {
   return Object.keys(entries ?? {}).slice(0, 2000);
 }
 
-/** The value of what was typed. @param {string} name @param {any} schema @param {string} text */
-export function valueOf(name, schema, text) {
-  const value = fromTyped(text);
-  if (schema.type === "string") return text;
-  if (schema.items) return Array.isArray(value) ? value : text.replace(/\n$/, "").split("\n");
-  if (value === text && /^\s*[[{]/.test(text)) {
-    throw new Refusal(`${name} is no JSON. Write {"key": "value"}, or put a text in quotes.`, {
-      field: name,
-    });
+/**
+ * The value of what was typed. The daemon reads it, so the console and the command line agree.
+ * @param {string} name @param {any} schema @param {string} text
+ * @returns {Promise<{value: unknown, warnings: string[]}>}
+ */
+export async function valueOf(name, schema, text) {
+  if (schema.type === "string") return { value: text, warnings: [] };
+  if (schema.items && !/^[["]/.test(text)) {
+    return { value: text.replace(/\n$/, "").split("\n"), warnings: [] };
   }
-  return value;
+  // Blanks around a single word or a bracket are no part of the value, as in a shell.
+  const trimmed = /^\s*(\S+\s*$|[[{])/.test(text) ? text.trim() : text;
+  const strings = schema["x-strings"] ?? [];
+  const { value, warnings } = await call("console_value", [trimmed, strings]).catch((error) => {
+    if (!(error instanceof Refusal)) throw error;
+    throw new Refusal(`${name}: ${error.message}`, { field: name });
+  });
+  return {
+    value: schema.items && !Array.isArray(value) ? [value] : value,
+    warnings: warnings.map((/** @type {string} */ warning) => `${name}: ${warning}`),
+  };
 }
 
 /**
@@ -53,9 +63,7 @@ export function valueOf(name, schema, text) {
  * @param {any} [schemas]
  */
 export function typed(params, schemas = {}) {
-  const withheld = Object.keys(params).filter(
-    (name) => isMap(params[name]) && Object.keys(params[name]).join() === "secret",
-  );
+  const withheld = Object.keys(params).filter((name) => isSecret(params[name]));
   const open = Object.entries(params)
     .filter(([name]) => !withheld.includes(name))
     .map(([name, value]) => [name, schemas[name]?.type === "string" ? value : toTyped(value)]);
@@ -111,8 +119,8 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
           : null
       }`;
   }
-  const form =
-    schema.type === "object" ? " (JSON)" : schema.items && hasLines ? " (one in each line)" : "";
+  const lines = schema.items && hasLines ? " (one in each line)" : "";
+  const form = schema.type === "object" ? " ({key: value}, or JSON)" : lines;
   return html`<div class="field">
     <label for=${id}>${name}</label> ${isRequired ? html`<small>required</small>` : null} ${control}
     <small id=${help}>${prose(schema.description)}${form}</small>

@@ -16,20 +16,25 @@ export function parse(text) {
 /** @param {unknown} value @returns {value is Record<string, any>} */
 export const isMap = (value) => value instanceof Object && !Array.isArray(value);
 
-/** What was typed: JSON if it is JSON, and else a text. @param {string} text */
-export function fromTyped(text) {
-  try {
-    return parse(text);
-  } catch {
-    return text;
-  }
-}
+/** The mark that stands for a secret. `{secret: NAME}` is plain data. @param {unknown} value */
+export const isSecret = (value) =>
+  isMap(value) &&
+  Object.keys(value).join() === "secret" &&
+  /^(sha256:|withheld$)/.test(String(value.secret));
 
-/** The text that `fromTyped` reads as this value. @param {unknown} value */
-export const toTyped = (value) =>
-  typeof value === "string" && /^[^[{\r][^\r]*$/.test(value) && fromTyped(value) === value
-    ? value
-    : JSON.stringify(value);
+/** Texts that the daemon might read as YAML, as a number or as a keyword. */
+const NEEDS_QUOTES = /^([[{"']|([-+.~\d]\S*|true|false|yes|no|on|off|null)?$)|\r/i;
+
+/** A form drops the blanks around a single word, and before a bracket. */
+const PADDED = /^(\s+\S*\s*$|\S+\s+$|\s+[[{])/;
+
+/** The text that `console_value` reads as this value. @param {unknown} value */
+export function toTyped(value) {
+  if (typeof value === "string" && !NEEDS_QUOTES.test(value) && !PADDED.test(value)) return value;
+  // YAML takes an exponent for a number only behind a decimal point.
+  if (typeof value === "number") return String(value).replace(/^(-?\d+)e/, "$1.0e");
+  return JSON.stringify(value);
+}
 
 /** A text with signs in the place of what is invisible. @param {string} text */
 export const visible = (text) =>

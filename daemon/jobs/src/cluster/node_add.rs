@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::expiry::Now;
 use tiebeam_core::member::{JoinToken, MemberChange};
 use tiebeam_core::proposal::Write;
 use tiebeam_proto::RpcError;
@@ -72,7 +73,7 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
              the new machine, which starts this job by itself",
         ));
     };
-    let token = token(&state, token_id, key_hash)?;
+    let token = token(&state, token_id, key_hash, run.principal().now)?;
     let entries = seats::entries(&run);
     let node = node_id(&run, token, &entries)?;
     if let Some(member) = state.members.get(&node) {
@@ -115,10 +116,14 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
     Ok(json!({"nid": node, "role": role}))
 }
 
-fn token<'a>(state: &'a State, id: &str, key_hash: &str) -> Result<&'a JoinToken, JobError> {
+fn token<'a>(
+    state: &'a State,
+    id: &str,
+    key_hash: &str,
+    now: Now,
+) -> Result<&'a JoinToken, JobError> {
     let token = state.join_tokens.get(id).filter(|token| {
-        state.clock_us < token.expires_us
-            && token.used_by.as_ref().is_none_or(|user| user == key_hash)
+        token.is_valid(now) && token.used_by.as_ref().is_none_or(|user| user == key_hash)
     });
     token.ok_or_else(|| {
         JobError::Declined("the token was used by another node, or has expired".to_owned())

@@ -78,7 +78,7 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
         role: run.text("role").map(str::to_owned),
         node,
         expires_us: ttl_s.saturating_mul(1_000_000),
-        used_by: None,
+        ..JoinToken::default()
     };
     run.write(Write::JoinToken { id: id.clone(), token });
     let lasts_us = i64::try_from(ttl_s).unwrap_or_default().saturating_mul(1_000_000);

@@ -11,6 +11,7 @@ use tiebeam_core::declaration::Params;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::tree::{SEALED, sealed_digest};
 use tiebeam_core::{Path, State, Tree, draft, schema};
+use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// The write lock of a job that changes `path`.
@@ -87,6 +88,7 @@ pub(crate) fn child(at: &Path, name: &str) -> Result<Path, JobError> {
 /// Puts a value at `path`, with the parts that a schema marks as secret sealed. A part that is the
 /// commitment of the secret that stands there now leaves that secret alone.
 pub(crate) fn put(run: &Run, path: &Path, value: Value) -> Result<(), JobError> {
+    check_path_lengths(path.as_str().len(), &value)?;
     // A plan from before a schema marked something would keep it in clear.
     run.revision_at(&Path::root().child("schemas"));
     let config = run.config();
@@ -126,6 +128,17 @@ pub(crate) fn put(run: &Run, path: &Path, value: Value) -> Result<(), JobError> 
         }
     }
     Ok(())
+}
+
+/// A diff repeats the path of each value, so one long key above many values would take gigabytes.
+fn check_path_lengths(bytes: usize, value: &Value) -> Result<(), JobError> {
+    if bytes > VALUE_PATH_BYTES_MAX {
+        return Err(JobError::failed(format!(
+            "a path in `value` has more than {VALUE_PATH_BYTES_MAX} bytes; use shorter keys"
+        )));
+    }
+    let mut members = value.as_object().into_iter().flatten();
+    members.try_for_each(|(name, value)| check_path_lengths(bytes + 1 + name.len(), value))
 }
 
 fn child_checked(place: &Path) -> Result<Path, JobError> {

@@ -1,18 +1,16 @@
 //! `config_log`: who changed the configuration, when and why.
 
 use crate::error::{invalid, within};
+use crate::reader::{ChangeQuery, Coverage, HistoryReader};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
+use std::ops::ControlFlow;
 use tiebeam_core::declaration::{Declaration, Param, Params, Type};
 use tiebeam_core::{Path, State};
 use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
 use tiebeam_proto::timeline::rows;
 use tiebeam_proto::{RpcError, time::Time};
 
-/// Revisions that are looked through for one call: a page of history is cheap, all of it is not.
-const SCAN_MAX: usize = 20_000;
-/// Records that are asked for at once.
-const PAGE: usize = 200;
 /// Changes that a summary names.
 const SUMMARY_PATHS: usize = 3;
 
@@ -30,12 +28,13 @@ pub(crate) static JOB: Job = Job {
             Param::may("since", Type::IntOrLine, "the earliest revision or RFC 3339 time"),
             Param::may("limit", Type::Int, "lines at most, 1 to 1000; 50 if not given"),
             Param::may("values", Type::Bool, "a summary has old and new values; false"),
+            Param::may("before", Type::Int, "only revisions below this one"),
         ],
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check,
         ..Declaration::READ
     },
-    run: |run| Box::pin(config_log(run)),
+    run: |run| run.read_history(config_log),
 };
 
 #[derive(Clone, Copy)]
@@ -64,44 +63,42 @@ fn check(params: &Params) -> Result<(), RpcError> {
         let error = invalid("since", "`since` must be a revision or an RFC 3339 time");
         return Err(error.hint("for example 17 or 2026-11-20T04:00:00Z"));
     }
+    within(params, "before", 1..=i64::MAX)?;
     within(params, "limit", 1..=1000)
 }
 
-async fn config_log(run: Run) -> Result<Value, JobError> {
+fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError> {
     let path = run.path("path");
     let limit = run.int("limit").and_then(|n| usize::try_from(n).ok()).unwrap_or(50);
     let since = run.text("since").and_then(Since::read).unwrap_or(Since::Revision(0));
-    let mut lines: Vec<Value> = Vec::new();
-    let (mut below, mut scanned) = (None, 0);
-    loop {
-        let page = run.world().revisions(below, PAGE)?;
-        for record in &page {
-            let revision = record.result.result_revision.unwrap_or(0);
-            if lines.len() == limit || !since.admits(revision, record.stages.finished) {
-                return Ok(json!(lines));
-            }
-            if record.change.iter().any(|change| concerns(change, &path)) {
-                lines.push(line(revision, record, run.flag("values", false)));
-            }
-            below = Some(revision);
-        }
-        scanned += page.len();
-        if page.is_empty() {
-            break;
-        }
-        if scanned >= SCAN_MAX {
-            run.warn(format!("looked through {scanned} revisions only; narrow it with `since`"));
-            return Ok(json!(lines));
-        }
+    let before = run.int("before").map(|revision| revision.unsigned_abs() - 1);
+    let mut query = ChangeQuery {
+        path: path.clone(),
+        last_revision: run.state().config.revision_at(&path).into_iter().chain(before).min(),
+        ..ChangeQuery::default()
+    };
+    match since {
+        Since::Revision(first) => query.first_revision = first,
+        Since::Time(first) => query.since = Some(first),
     }
+    let mut lines: Vec<Value> = Vec::new();
+    let coverage = history.changes(&query, &mut |found| {
+        if let Ok(record) = serde_json::from_slice::<JobRecord>(found.canonical) {
+            let revision = record.result.result_revision.unwrap_or(0);
+            if since.admits(revision, record.stages.finished) {
+                lines.push(line(revision, &record, run.flag("values", false)));
+            }
+        }
+        if lines.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    if let Coverage::Limit { revision: Some(revision), .. } = coverage {
+        run.warn(format!("looked back to revision {revision} only; go on with before: {revision}"));
+        return Ok(json!(lines));
+    }
+    coverage.caveat().into_iter().for_each(|caveat| run.warn(caveat));
     let first = first_line(&run.state(), &path).filter(|(time, _)| since.admits(1, *time));
-    lines.extend(first.filter(|_| lines.len() < limit).map(|(_, line)| line));
+    lines.extend(first.filter(|_| lines.len() < limit && before != Some(0)).map(|(_, line)| line));
     Ok(json!(lines))
-}
-
-fn concerns(change: &Change, path: &Path) -> bool {
-    let changed = Path::parse(&change.path).unwrap_or_default();
-    changed.covers(path) || path.covers(&changed)
 }
 
 fn line(revision: u64, record: &JobRecord, has_values: bool) -> Value {

@@ -8,6 +8,7 @@ use crate::Run;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
+use tiebeam_core::account::Viewer;
 use tiebeam_core::act::PastAct;
 use tiebeam_core::admit::check_params;
 use tiebeam_core::declaration::{Params, Principal};
@@ -73,6 +74,7 @@ pub(super) async fn followed(
 pub(super) struct Adviser<'a> {
     state: &'a State,
     caller: Principal<'a>,
+    viewer: Viewer,
     rights: Rights<'a>,
     /// Each with how often it has worked, and how often it was followed.
     rules: Vec<(Rule, (usize, usize))>,
@@ -80,20 +82,22 @@ pub(super) struct Adviser<'a> {
 
 impl<'a> Adviser<'a> {
     /// `visible` is the caller's registry: acts on the devices of others are not counted.
-    pub fn new(state: &'a State, caller: Principal<'a>, visible: &Registry) -> Adviser<'a> {
+    pub fn new(state: &'a State, run: &'a Run, visible: &Registry) -> Adviser<'a> {
+        let caller = run.principal();
+        let viewer = run.viewer();
         let counted = |rule: Rule| {
             let record = rule.record(visible.devices.keys().map(|name| state.acts_on(name)));
             (rule, record)
         };
         let rules = visible.rules().into_iter().map(counted).collect();
-        Adviser { state, caller, rights: Rights::of(state, caller, visible), rules }
+        Adviser { state, caller, viewer, rights: Rights::of(state, caller, visible), rules }
     }
 
     /// Adds the last act, or with `lists_acts` all that are kept, and the advice.
     pub fn annotate(&self, device: &Device, row: &mut Value, lists_acts: bool) {
         let acts = self.state.acts_on(&device.target.name);
         if let Some(last) = acts.last() {
-            row["last_act"] = json!(in_words(last, self.caller.clock_us));
+            row["last_act"] = json!(in_words(last, self.caller.now.clock_us));
         }
         if lists_acts && !acts.is_empty() {
             row["acts"] = acts.iter().rev().map(|act| self.listed(act)).collect();
@@ -114,7 +118,8 @@ impl<'a> Adviser<'a> {
         let Ok(Some((call, params))) = call_of(rule, &device.target.name) else {
             return row["advice"] = json!(rule.say.as_deref().map(tiebeam_devices::cell::line));
         };
-        let spent = too_often(self.state, device, self.caller.clock_us).filter(|_| call.restarts());
+        let spent =
+            too_often(self.state, device, self.caller.now.clock_us).filter(|_| call.restarts());
         let spent = spent.map(|why| format!("a person should look: {why}"));
         if let Some(why) = self.state.taken(&device.target.name).or(spent) {
             return row["advice"] = json!(why);
@@ -131,7 +136,7 @@ impl<'a> Adviser<'a> {
     }
 
     fn listed(&self, act: &PastAct) -> Value {
-        let job = self.state.may_see(self.caller.user, &act.user).then_some(&act.job);
+        let job = self.viewer.sees(&act.user, &act.job).then_some(&act.job);
         json!({"act": act.aim.verb, "outcome": act.outcome, "time": act.time, "job": job})
     }
 }

@@ -40,10 +40,9 @@ async fn device_hold(run: Run) -> Result<Value, JobError> {
     let why = given::text(run.params(), "why").trim().to_owned();
     let (hold, mut tally) =
         (Hold { by: run.caller().to_owned(), why, ..Hold::default() }, Tally::default());
-    for Device { entry, target } in
-        given::devices(&Registry::of(&run.state().config), run.params())?
-    {
-        if let Some(other) = entry.held.filter(|other| !other.admits(&hold.by, None)) {
+    for Device { target, .. } in given::devices(&Registry::of(&run.state().config), run.params())? {
+        let held = Hold::on(&run.state().config, &target.name);
+        if let Some(other) = held.filter(|other| !other.admits(&hold.by, None)) {
             let name = target.name;
             return Err(JobError::Declined(format!("{name} is {other}; see device_release")));
         }

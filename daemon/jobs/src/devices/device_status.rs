@@ -110,7 +110,7 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
     let base = limits(if columns.iter().any(is_slow) { SLOW_S } else { QUICK_S });
     let findings = survey::for_table(&run, &registry, (&query, &devices), &base, said).await;
     let state = run.world().newest();
-    let adviser = query.is_overview().then(|| Adviser::new(&state, run.principal(), &registry));
+    let adviser = query.is_overview().then(|| Adviser::new(&state, &run, &registry));
     Ok(query.table(&devices, findings, |device, row| {
         adviser.iter().for_each(|adviser| adviser.annotate(device, row, devices.len() == 1));
     }))

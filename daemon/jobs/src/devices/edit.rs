@@ -1,14 +1,16 @@
 //! Changing the registry. A job's edit is tried at admission, so a mistake makes no job, and again
 //! in the job, which writes the difference.
 
+use super::given;
 use super::tally::Tally;
 use crate::{JobError, Run};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::schema::DEVICE_SECTIONS;
 use tiebeam_core::{State, level};
+use tiebeam_devices::entry::Device;
 use tiebeam_devices::hold::{Hold, Undo};
 use tiebeam_devices::inventory::Lines;
 use tiebeam_devices::registry::{Registry, Section};
@@ -53,7 +55,33 @@ pub(super) const DECLARATION: Declaration = Declaration {
 };
 
 fn edited(state: &State, params: &Params, edit: Edit) -> Result<(Registry, Edited), RpcError> {
-    let mut registry = Registry::of(&state.config);
+    match edited_alone(state, params, edit) {
+        Some(edited) => Ok(edited),
+        None => edited_in(Registry::of(&state.config), state, params, edit),
+    }
+}
+
+/// The edit of one registered device without a look at the others, if it leaves alone what the
+/// rules among devices are about: names, BMC and outlets.
+fn edited_alone(state: &State, params: &Params, edit: Edit) -> Option<(Registry, Edited)> {
+    let [name] = &given::texts(params, "devices")[..] else { return None };
+    state.config.at(&["devices", name])?;
+    let shared = |registry: &Registry| {
+        let Device { entry, target } = registry.device(name).ok()?;
+        Some((entry.also, entry.pdu, json!(target.bmc)))
+    };
+    let registry = Registry::for_one(&state.config, name);
+    let before = shared(&registry)?;
+    let (registry, edited) = edited_in(registry, state, params, edit).ok()?;
+    (edited.names == [name.as_str()] && shared(&registry)? == before).then_some((registry, edited))
+}
+
+fn edited_in(
+    mut registry: Registry,
+    state: &State,
+    params: &Params,
+    edit: Edit,
+) -> Result<(Registry, Edited), RpcError> {
     let edited = edit(&mut registry, params)?;
     let located =
         |error: RpcError| RpcError { message: edited.lines.locate(&error.message), ..error };

@@ -14,6 +14,7 @@ use tiebeam_core::{State, level};
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::select;
 use tiebeam_proto::RpcError;
+use tiebeam_proto::limits::PERMITS_BYTES_MAX;
 use tiebeam_proto::time::Time;
 
 /// Valid permits at most: each call on devices looks through them.
@@ -79,14 +80,24 @@ fn read(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit,
     given::devices(&registry, params).and(Ok(permit))
 }
 
+/// The bytes that the lists of a permit take in State.
+fn weight(permit: &Permit) -> usize {
+    permit.devices.iter().chain(&permit.may).map(|text| size_of::<String>() + text.len()).sum()
+}
+
 async fn permit_issue(run: Run) -> Result<Value, JobError> {
     let (state, caller) = (run.state(), run.principal());
-    if state.permits.issued.values().filter(|one| one.is_valid(caller.clock_us)).count()
-        >= PERMITS_MAX
-    {
+    let valid = || state.permits.issued.values().filter(|one| one.is_valid(caller.now));
+    if valid().count() >= PERMITS_MAX {
         return Err(JobError::Declined(format!("there are {PERMITS_MAX} permits; revoke some")));
     }
     let mut permit = read(&state, caller, run.params())?;
+    if valid().chain([&permit]).map(weight).sum::<usize>() > PERMITS_BYTES_MAX {
+        return Err(JobError::Declined(format!(
+            "all permits together may list {PERMITS_BYTES_MAX} bytes of `devices` and `may`; name \
+             a group or a range, or revoke some"
+        )));
+    }
     permit.until =
         permit.expires_us.map(|us| Time(run.world().now().0.saturating_add_unsigned(us)));
     let id = state.permits.last + 1;

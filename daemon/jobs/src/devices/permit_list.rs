@@ -33,9 +33,9 @@ pub(super) fn shown(
 }
 
 async fn permit_list(run: Run) -> Result<Value, JobError> {
-    let (state, Principal { user, clock_us }) = (run.state(), run.principal());
+    let (state, Principal { user, now }) = (run.state(), run.principal());
     if !state.is_issuer(user) {
-        return Ok(state.permits_of(user, clock_us).map(shown).collect());
+        return Ok(state.permits_of(user, now).map(shown).collect());
     }
-    Ok(state.permits.issued.iter().filter(|(_, one)| one.is_valid(clock_us)).map(shown).collect())
+    Ok(state.permits.issued.iter().filter(|(_, one)| one.is_valid(now)).map(shown).collect())
 }

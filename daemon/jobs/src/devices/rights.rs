@@ -1,6 +1,8 @@
 //! Which devices a caller sees, and which permits cover a call.
 
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::act::Scope;
 use tiebeam_core::declaration::{Params, Principal};
@@ -11,21 +13,29 @@ use tiebeam_devices::select::Selector;
 /// The groups that may look at all devices.
 pub(super) const LOOKERS: &[&str] = &["root", "exaadm", "monitor"];
 
+/// The devices of a permit. Permits with the same selectors share them.
+type Names = Arc<BTreeSet<String>>;
+
 /// The valid permits of one caller, each with its number and the devices that it names now.
 pub(super) struct Rights<'a> {
-    permits: Vec<(u64, &'a Permit, BTreeSet<String>)>,
+    permits: Vec<(u64, &'a Permit, Names)>,
     sees_all: bool,
 }
 
 impl<'a> Rights<'a> {
     /// Reads the caller's permits against a registry.
     pub fn of(state: &'a State, caller: Principal<'_>, registry: &Registry) -> Rights<'a> {
-        let named = |permit: &Permit| {
+        let selector = LazyCell::new(|| {
             let mut selector = Selector::new(&registry.devices);
             selector.skips_unknown = true;
-            selector.choose(&permit.devices).unwrap_or_default()
+            selector
+        });
+        let mut chosen: BTreeMap<&[String], Names> = BTreeMap::new();
+        let mut named = |permit: &'a Permit| {
+            let choose = || Arc::new(selector.choose(&permit.devices).unwrap_or_default());
+            chosen.entry(&permit.devices).or_insert_with(choose).clone()
         };
-        let permits = state.permits_of(caller.user, caller.clock_us);
+        let permits = state.permits_of(caller.user, caller.now);
         Rights {
             permits: permits.map(|(id, permit)| (*id, permit, named(permit))).collect(),
             sees_all: caller.user == "root" || state.is_in_any(caller.user, LOOKERS),
@@ -34,8 +44,13 @@ impl<'a> Rights<'a> {
 
     /// The registry without the devices of others, so that not even a hint names one of those.
     pub fn narrow(&self, mut registry: Registry) -> Registry {
-        let is_named = |name: &String| self.permits.iter().any(|(.., names)| names.contains(name));
-        registry.devices.retain(|name, _| self.sees_all || is_named(name));
+        if !self.sees_all {
+            let mut sets = Vec::from_iter(self.permits.iter().map(|(.., names)| names));
+            sets.sort_by_key(|names| Arc::as_ptr(names));
+            sets.dedup_by_key(|names| Arc::as_ptr(names));
+            let named: BTreeSet<&String> = sets.into_iter().flat_map(|set| set.iter()).collect();
+            registry.devices.retain(|name, _| named.contains(name));
+        }
         registry
     }
 
@@ -59,6 +74,6 @@ pub(super) fn visible(state: &State, caller: Principal<'_>) -> Registry {
 
 /// Every permit allows a look; the job then shows only the [`visible`] devices.
 pub(super) fn scope_of_look(state: &State, caller: Principal<'_>, _: &Params) -> Scope {
-    let permits = state.permits_of(caller.user, caller.clock_us).map(|(id, _)| *id).collect();
+    let permits = state.permits_of(caller.user, caller.now).map(|(id, _)| *id).collect();
     Scope { permits, ..Scope::default() }
 }

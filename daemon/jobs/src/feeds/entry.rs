@@ -36,6 +36,8 @@ pub struct Feed {
     pub what: What,
     /// Who vouches for the receiver, PEM.
     pub authority: Option<String>,
+    /// The sender of a mail.
+    pub from: Option<String>,
 }
 
 /// What a receiver takes.

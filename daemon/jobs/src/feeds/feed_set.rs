@@ -4,34 +4,39 @@ use super::entry::{self, Form, What, feeds};
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
 use tiebeam_core::feed::SECTION;
 use tiebeam_core::path::path;
+use tiebeam_core::{State, level};
 use tiebeam_devices::address::Address;
 use tiebeam_proto::RpcError;
 
 /// The master reads the whole history once for each feed.
 const FEEDS_MAX: usize = 32;
+/// Recipients of one mail.
+const RECIPIENTS_MAX: usize = 32;
+/// RFC 5321 allows no longer address.
+const ADDRESS_BYTES_MAX: usize = 254;
 /// The fields that an empty text takes away.
-const REMOVABLE: [&str; 2] = ["secret", "authority"];
+const REMOVABLE: [&str; 3] = ["secret", "authority", "from"];
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "feed_set",
         summary: "Send the history to a webhook, a chat, a mailbox or a file",
         description: "A new feed begins with this job. An existing feed keeps its cursor, and the \
-                      fields that are not given. An empty `secret` or `authority` is removed. \
-                      Nothing is lost while the receiver is away.",
+                      fields that are not given. An empty `secret`, `authority` or `from` is \
+                      removed. Nothing is lost while the receiver is away.",
         params: &[
             entry::NAME,
-            Param::may("to", Type::Line, "a URL, a mail address, file or syslog")
+            Param::may("to", Type::Line, "a URL, mail addresses with commas, file or syslog")
                 .secret(Secrecy::Password),
             Param::may("as", Type::Line, "webhook, slack, teams, mail or lines; webhook"),
             Param::may("what", Type::Dict, "lists of {kinds, outcomes, names, users}; no reads")
                 .strings_at(&["/users"]),
             Param::may("secret", Type::Line, "whsec_…: signs a webhook").secret(Secrecy::Password),
             Param::may("authority", Type::Text, "who vouches for the URL, PEM; the system's"),
+            Param::may("from", Type::Line, "the sender of a mail; what sendmail chooses"),
         ],
         examples: &[r#"{"name": "ops", "as": "lines", "to": "file"}"#],
         state_check: |state, _, params| fields(state, params).map(drop),
@@ -40,14 +45,24 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(feed_set(run)),
 };
 
+fn is_mail_address(text: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._+-".contains(c);
+    text.starts_with(char::is_alphanumeric)
+        && text.chars().all(is_plain)
+        && text.len() <= ADDRESS_BYTES_MAX
+}
+
+fn are_mail_addresses(text: &str) -> bool {
+    text.split(',').count() <= RECIPIENTS_MAX && text.split(',').map(str::trim).all(is_mail_address)
+}
+
 /// What people may see of `to`, if `to` fits the form.
 fn receiver(form: Form, to: &str) -> Result<&str, &'static str> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._+-".contains(c);
     match form {
         Form::Lines => ["file", "syslog"].contains(&to).then_some(to).ok_or("give file or syslog"),
-        Form::Mail => (to.starts_with(char::is_alphanumeric) && to.chars().all(is_plain))
+        Form::Mail => are_mail_addresses(to)
             .then_some(to)
-            .ok_or("give one mail address"),
+            .ok_or("give up to 32 mail addresses, with commas between them"),
         _ => {
             let rest = to.strip_prefix("https://").or(to.strip_prefix("http://"));
             let host = rest.and_then(|rest| rest.split(['/', '?', '#']).next()?.rsplit('@').next());
@@ -86,7 +101,13 @@ fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError
         .map(What::deserialize)
         .transpose()
         .map_err(|why| RpcError::invalid("what", why))?;
+    let has_recipients = form == Form::Mail && text("to").is_some_and(|to| to.contains(','));
+    if state.feature_level < level::ACCOUNTS && (has_recipients || text("from").is_some()) {
+        return Err(RpcError::not_in_this_version(if has_recipients { "to" } else { "from" }));
+    }
     let rules = [
+        (text("from").is_none_or(is_mail_address), "from", "give one mail address"),
+        (text("from").is_none() || form == Form::Mail, "from", "only a mail has a sender"),
         (old.is_some() || all.len() < FEEDS_MAX, "name", "there are 32 feeds; remove one"),
         (old == Some(form) || text("to").is_some(), "to", "say where the feed goes"),
         (text("secret").is_none_or(is_key), "secret", "give whsec_ and 24 bytes or more in base64"),
@@ -115,6 +136,7 @@ fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError
         "receiver": shown,
         "what": params.get("what"),
         "authority": text("authority"),
+        "from": text("from"),
         "after": after,
     });
     Ok(given

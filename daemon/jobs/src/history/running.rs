@@ -1,32 +1,48 @@
-//! What still goes on. A job has no record before its end, so the answer comes from State.
+//! Jobs that have not ended. They have no record yet, so the answer comes from State.
 
-use crate::Run;
+use super::about::About;
+use super::question::Question;
 use tiebeam_core::Job;
 use tiebeam_proto::Kind;
-use tiebeam_proto::record::Mode;
-use tiebeam_proto::time::Time;
+use tiebeam_proto::record::{JobRecord, Mode};
 
-/// Jobs that the answer names.
+/// Jobs that one sentence names.
 const NAMED_MAX: usize = 3;
 
-/// One line about the running jobs that fit and began by `until`, the oldest first.
-pub(super) fn answer(run: &Run, until: Time, fits: impl Fn(&Job) -> bool) -> Option<String> {
-    let state = run.state();
+/// A sentence each about running, waiting and deferred jobs that were submitted by `until`.
+pub(super) fn sentences(question: &Question<'_>, about: &About) -> Vec<String> {
+    let state = &question.state;
     let counts = |job: &&Job| {
         let record = &job.record;
         record.kind != Kind::Read
             && record.mode != Mode::DryRun
-            && record.stages.submitted <= Some(until)
-            && (state.sees_every_job(run.caller()) || *record.user == *run.caller())
-            && fits(job)
+            && question.until.is_none_or(|until| record.stages.submitted <= Some(until))
+            && question.viewer.sees(&record.user, &record.job)
+            && about.concerns(job)
     };
-    let jobs = Vec::from_iter(state.running.iter().map(|job| &*state.jobs[job]).filter(counts));
-    let told = jobs.iter().take(NAMED_MAX).map(|Job { record, .. }| {
-        let since = record.stages.scheduled.or(record.stages.submitted).unwrap_or_default();
-        let reason = record.reason.as_ref().map(|why| format!(", {why}")).unwrap_or_default();
-        format!("{} {} since {since} ({}{reason})", record.name, record.job, record.user)
+    let queues = [
+        ("Still running", &state.running),
+        ("Waiting for locks", &state.waiting),
+        ("Deferred", &state.deferred),
+    ];
+    let sentence = |(label, queue): (&str, Vec<&Job>)| {
+        let named = queue.iter().take(NAMED_MAX).map(|job| described(&job.record));
+        let more = (queue.len() > NAMED_MAX).then(|| format!("{} more", queue.len() - NAMED_MAX));
+        format!("{label}: {}.", Vec::from_iter(named.chain(more)).join("; "))
+    };
+    let fitting = queues.into_iter().map(|(label, queue)| {
+        (label, Vec::from_iter(queue.iter().map(|job| &*state.jobs[job]).filter(counts)))
     });
-    let more = (jobs.len() > NAMED_MAX).then(|| format!("{} more", jobs.len() - NAMED_MAX));
-    let told = Vec::from_iter(told.chain(more));
-    (!told.is_empty()).then(|| format!("Still running: {}.", told.join("; ")))
+    fitting.filter(|(_, jobs)| !jobs.is_empty()).map(sentence).collect()
+}
+
+fn described(record: &JobRecord) -> String {
+    let submitted = record.stages.submitted.unwrap_or_default();
+    let when = match (record.stages.scheduled, record.scheduling.not_before) {
+        (Some(scheduled), _) => format!("since {scheduled}"),
+        (None, Some(time)) => format!("for {time}, submitted at {submitted}"),
+        (None, None) => format!("since {submitted}"),
+    };
+    let reason = record.reason.as_ref().map(|why| format!(", {why}")).unwrap_or_default();
+    format!("{} {} {when} ({}{reason})", record.name, record.job, record.user)
 }

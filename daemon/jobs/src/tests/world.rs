@@ -1,6 +1,7 @@
 //! A world that does what it was told: commands by a script, history by hand.
 
 use crate::error::JobError;
+use crate::reader::{ChangeQuery, Coverage, Found, HistoryReader, Reading, RecordQuery, Visitor};
 use crate::world::{
     CertificateOffer, CheckedCertificate, DebugFound, DebugWish, DerivedSecret, Part, SealedSecret,
 };
@@ -40,8 +41,6 @@ pub(super) struct FakeWorld {
     pub parts: Mutex<Vec<Part>>,
     /// What was recorded.
     pub recorded: Mutex<BTreeMap<String, Value>>,
-    /// What was recorded, in the order of the chain.
-    pub past: Mutex<Vec<(u64, Seen)>>,
     /// Records and trees by revision.
     pub history: Mutex<BTreeMap<u64, Kept>>,
     /// By how much the wall clock is off.
@@ -88,6 +87,33 @@ fn well(wish: &CommandWish) -> CommandRecord {
         _ => "done\n",
     };
     super::cluster::record(&wish.key, wish.node, "ok", output)
+}
+
+impl HistoryReader for FakeWorld {
+    fn records(&self, _: &RecordQuery, _: Visitor<'_>) -> Result<Coverage, JobError> {
+        Ok(Coverage::Whole)
+    }
+
+    fn changes(&self, query: &ChangeQuery, visit: Visitor<'_>) -> Result<Coverage, JobError> {
+        let history = self.history.lock().unwrap();
+        let kept = history.range(..=query.last_revision.unwrap_or(u64::MAX)).rev();
+        for (index, record) in kept.filter_map(|(made, (record, _))| Some((*made, record.clone()?)))
+        {
+            let touches =
+                |change| tiebeam_proto::timeline::answers::touches(change, query.path.as_str());
+            let canonical = &serde_json::to_vec(&*record).unwrap();
+            if record.change.iter().any(touches)
+                && visit(Found { index, canonical, off_us: 0 }).is_break()
+            {
+                break;
+            }
+        }
+        Ok(Coverage::Whole)
+    }
+
+    fn clock_steps(&self) -> Result<&[(u64, Seen)], JobError> {
+        Ok(&[])
+    }
 }
 
 impl World for FakeWorld {
@@ -140,10 +166,8 @@ impl World for FakeWorld {
         DerivedSecret { hash, nonce: "nonce".to_owned() }
     }
 
-    fn revisions(&self, below: Option<u64>, limit: usize) -> Result<Vec<Arc<JobRecord>>, JobError> {
-        let history = self.history.lock().unwrap();
-        let older = history.range(..below.unwrap_or(u64::MAX)).rev();
-        Ok(older.filter_map(|(_, (record, _))| record.clone()).take(limit).collect())
+    fn first_job_of(&self, _: &str) -> u64 {
+        0
     }
 
     fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
@@ -192,20 +216,16 @@ impl World for FakeWorld {
         json!({"clients": {"subject": "CN=x"}})
     }
 
-    fn records(&self, _: Time, _: i64) -> BoxFuture<'static, Result<Vec<(u64, Seen)>, JobError>> {
-        Box::pin(ready(Ok(self.past.lock().unwrap().clone())))
+    fn read_history(&self, reading: Reading) -> BoxFuture<'static, Result<Value, JobError>> {
+        Box::pin(ready(reading(self)))
     }
 
-    fn job(&self, id: &str) -> Result<Option<Seen>, JobError> {
-        let past = self.past.lock().unwrap();
-        Ok(past.iter().map(|(_, seen)| seen).find(|seen| seen.job.as_deref() == Some(id)).cloned())
+    fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
+        Ok(None)
     }
 
-    fn worked_before(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
-        let past = self.past.lock().unwrap();
-        let before = past.iter().map(|(_, seen)| seen).filter(|seen| seen.at() < job.at());
-        let well = |seen: &&Seen| seen.name == job.name && seen.outcome == Some(Outcome::Ok);
-        Ok(before.rev().find(well).cloned())
+    fn worked_before(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
+        Ok(None)
     }
 
     fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {

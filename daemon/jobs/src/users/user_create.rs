@@ -6,6 +6,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
 use tiebeam_core::proposal::Write;
+use tiebeam_core::tree::Node;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -63,8 +64,7 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
         let text = format!("the user {name} exists already; user_modify changes it");
         return Err(JobError::Failed(text));
     }
-    let others = users::entries(&run.state(), "users");
-    if let Some((other, _)) = others.iter().find(|(_, user)| user["id"] == id) {
+    if let Some(other) = user_with_id(&run, id) {
         return Err(JobError::Failed(format!("the user id {id} belongs to {other}")));
     }
     let entry = json!({
@@ -84,6 +84,13 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
             Ok(Value::Null)
         }
     }
+}
+
+fn user_with_id(run: &Run, id: i64) -> Option<String> {
+    let state = run.state();
+    let mut users = state.config.at(&["users"])?.as_map()?.iter();
+    let has_id = |user: &Node| user.field("id").and_then(Value::as_i64) == Some(id);
+    users.find(|(_, user)| has_id(user)).map(|(name, _)| name.to_string())
 }
 
 fn one_time(run: &Run, name: &str) -> Value {

@@ -46,10 +46,9 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
     let name = run.text("name").unwrap_or_default();
     let given = run.text("one_time_secret").unwrap_or_default();
     let state = run.state();
-    let one_time = state.credentials.get(name).and_then(|credential| credential.one_time.clone());
-    let good = one_time
-        .is_some_and(|(hash, ends_us)| state.clock_us < ends_us && hash == hex_sha256(given));
-    if !good {
+    let credential = state.credentials.get(name);
+    let hash = credential.and_then(|credential| credential.one_time_hash(run.principal().now));
+    if hash != Some(&hex_sha256(given)) {
         // One text for every cause: the caller is not logged in.
         return Err(JobError::Declined(
             "the one-time secret is wrong, used or too old; ask an administrator for user_passwd"

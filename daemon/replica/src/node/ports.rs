@@ -216,6 +216,12 @@ pub enum Halt {
         /// Last index in the log.
         last: u64,
     },
+    /// The leader has another entry at an index that this node knows to be committed. A voter that
+    /// had acknowledged the entry has lost it, as after the revert of a virtual machine.
+    LogsDiffer {
+        /// The index of the entry.
+        index: u64,
+    },
 }
 
 /// What a node is to its group.

@@ -4,6 +4,7 @@
 
 use crate::membership::decode_change;
 use raft::eraftpb::{EntryType, Message, MessageType};
+use raft::{RaftLog, Storage};
 
 /// Whether a message asks for a vote, real or tentative.
 pub(super) fn asks_for_votes(message: &Message) -> bool {
@@ -63,6 +64,18 @@ pub(super) fn screen(
         }
     }
     Ok(())
+}
+
+/// The first index at which a leader's append contradicts an entry that is committed here. Raft
+/// would keep the own entry and refuse all later appends, for ever and without a word.
+pub(super) fn contradiction(append: &Message, log: &RaftLog<impl Storage>) -> Option<u64> {
+    let entries = append.get_entries().iter().map(|entry| (entry.index, entry.term));
+    let claims = [(append.index, append.log_term)].into_iter().chain(entries);
+    // The term of an entry that was compacted away reads as 0.
+    let differs = |(index, term): &(u64, u64)| {
+        *term != 0 && log.term(*index).is_ok_and(|own| own != 0 && own != *term)
+    };
+    claims.take_while(|(index, _)| *index <= log.committed).find(differs).map(|(index, _)| index)
 }
 
 #[cfg(test)]

@@ -197,6 +197,11 @@ impl ClusterKeys {
         Ok(format!("{prefix}.{}", BASE64.encode(sealed)))
     }
 
+    /// Whether a value was sealed with the newest key.
+    pub fn is_of_newest(&self, sealed: &str) -> bool {
+        sealed.starts_with(&format!("sealed1.{}.", self.newest()))
+    }
+
     /// Opens a sealed value.
     ///
     /// # Errors

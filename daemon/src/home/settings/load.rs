@@ -263,6 +263,7 @@ mod tests {
             "log.format" => ("json", "json"),
             "unix_socket.group" => ("wheel", "wheel"),
             "peer.listen" => ("", "null"),
+            "peer.addresses" => ("12=n12:7", "[\"12=n12:7\"]"),
             "exec.enabled" => ("true", "true"),
             "unix_socket.remote_root" | "console.enabled" => ("false", "false"),
             "raft.heartbeat_ticks" => ("3", "3"),

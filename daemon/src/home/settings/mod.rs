@@ -15,6 +15,7 @@ pub use load::SettingsError;
 pub use size::Size;
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 /// The file's name below the data folder.
@@ -46,7 +47,7 @@ pub struct Settings {
     pub disk: Disk,
     /// The socket for local callers.
     pub unix_socket: UnixSocket,
-    /// A port of its own for members.
+    /// The connections among members.
     pub peer: Peer,
     /// Ticks of the replicated log.
     pub raft: Raft,
@@ -184,6 +185,20 @@ pub struct UnixSocket {
 pub struct Peer {
     /// A second port, for members only.
     pub listen: Option<SocketAddr>,
+    /// `NODE=HOST:PORT` of members that are no longer where the configuration says.
+    pub addresses: Vec<String>,
+}
+
+impl Peer {
+    /// `addresses` by node id; `None` if an entry is malformed.
+    pub fn addresses_by_node(&self) -> Option<BTreeMap<u32, String>> {
+        let read = |entry: &String| {
+            let (node, address) = entry.split_once('=')?;
+            host_and_port(address)?;
+            Some((node.parse().ok()?, address.to_owned()))
+        };
+        self.addresses.iter().map(read).collect()
+    }
 }
 
 /// Section `raft`.
@@ -362,6 +377,11 @@ impl Settings {
                 self.rpc.hosts.iter().all(|h| is_host(h) || is_ipv6(h)),
                 "rpc.hosts",
                 "not a host without port",
+            ),
+            (
+                self.peer.addresses_by_node().is_some(),
+                "peer.addresses",
+                "each is NODE=HOST:PORT, such as 12=10.0.0.12:20003",
             ),
             (loopback, "metrics.listen", "it has no login and no TLS: loopback only"),
             ((1..=28_800).contains(&self.console.idle_s), "console.idle_s", "1 to 28800"),

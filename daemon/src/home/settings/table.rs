@@ -196,6 +196,15 @@ pub const KEYS: &[Key] = &[
         &["ADDRESS:PORT of a second port, for members only. (Not in this version.)"],
     ),
     key(
+        "peer.addresses",
+        Kind::List,
+        false,
+        &[
+            "NODE=HOST:PORT of members that have moved, for when no master is left who could run",
+            "node_modify. Take the entries out again once the configuration has the new addresses.",
+        ],
+    ),
+    key(
         "raft.tick_ms",
         Kind::Number,
         false,

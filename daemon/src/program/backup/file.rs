@@ -8,7 +8,7 @@
 use ring::digest;
 use serde::{Deserialize, Serialize};
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_proto::canonical::hex;
@@ -116,10 +116,39 @@ pub enum FileError {
         /// What is wrong with it.
         what: String,
     },
+    /// Somebody has compressed it.
+    #[error("{} is compressed: unpack it with `{program}` first", path.display())]
+    Compressed {
+        /// The file.
+        path: PathBuf,
+        /// The program that unpacks it.
+        program: &'static str,
+    },
     /// A later version made it.
     #[error("the backup has format {0}; this version reads format {FORMAT}")]
     Format(u32),
 }
+
+impl FileError {
+    /// An error without a code of the system is the tar reader's, and may quote the file's bytes.
+    fn of_reading(path: &Path, source: io::Error) -> FileError {
+        let path = path.to_owned();
+        if source.raw_os_error().is_some() {
+            return FileError::Read { path, source };
+        }
+        let what = "it was cut off or changed, or it is no file of `tiebeamd backup`".to_owned();
+        FileError::Damaged { path, what }
+    }
+}
+
+/// The first bytes of compressed files, with the program that unpacks each.
+const COMPRESSED: [(&[u8], &str); 5] = [
+    (b"\x1f\x8b", "gunzip"),
+    (b"\x28\xb5\x2f\xfd", "unzstd"),
+    (b"\xfd7zXZ", "unxz"),
+    (b"BZh", "bunzip2"),
+    (b"PK\x03\x04", "unzip"),
+];
 
 /// A reader that counts and digests what passes.
 struct Passing<R> {
@@ -386,14 +415,18 @@ fn each_member<E: From<FileError>>(
     path: &Path,
     visit: &mut dyn FnMut(&str, &mut dyn Read) -> Result<(), E>,
 ) -> Result<(), E> {
-    let failed = |source| FileError::Read { path: path.to_owned(), source };
-    let file = File::open(path).map_err(failed)?;
-    let mut archive = tar::Archive::new(io::BufReader::with_capacity(1 << 20, file));
+    let failed = |source| FileError::of_reading(path, source);
+    let mut file = io::BufReader::with_capacity(1 << 20, File::open(path).map_err(failed)?);
+    let start = file.fill_buf().map_err(failed)?;
+    if let Some((_, program)) = COMPRESSED.iter().find(|(magic, _)| start.starts_with(magic)) {
+        return Err(FileError::Compressed { path: path.to_owned(), program }.into());
+    }
+    let mut archive = tar::Archive::new(file);
     for entry in archive.entries().map_err(failed)? {
         let mut entry = entry.map_err(failed)?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         if !entry.header().entry_type().is_file() {
-            let what = format!("{name} is no plain file");
+            let what = format!("{name:?} is no plain file");
             return Err(FileError::Damaged { path: path.to_owned(), what }.into());
         }
         visit(&name, &mut entry)?;

@@ -144,7 +144,7 @@ fn read(engine: &Engine, call: &JoinCall) -> Result<Asked, Refusal> {
     // A hash is compared in any case: how long it takes tells nothing of the ids there are.
     let hash = token.as_ref().map_or("", |token| token.hash.as_str());
     let fits = shown.has_hash(hash);
-    let token = token.filter(|token| fits && engine.board.clock_us() < token.expires_us);
+    let token = token.filter(|token| fits && token.is_valid(engine.expiry_clock()));
     let token = token.ok_or(Refusal::Token)?;
     let (public_key, key_hash) = ca::requested_key(&request.request)
         .map_err(|_| malformed("`request` is no certificate request signed by its own key"))?;

@@ -1,11 +1,14 @@
-//! `console_code`: a login or a download that fits into a link.
+//! The console's own methods: `console_code` for a login or a download that fits into a link, and
+//! `console_value`, which reads what is typed into a form.
 
 use super::arguments::Arguments;
 use super::{Method, Right};
 use crate::engine::Engine;
 use crate::engine::codes::Grant;
 use crate::upkeep::certificates::serving;
+use serde::Deserialize;
 use serde_json::{Value, json};
+use tiebeam_proto::yaml::{self, YamlError};
 use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeamd_front::seam::{Call, MethodClass, Via};
 
@@ -19,6 +22,40 @@ pub(super) const CONSOLE_CODE: Method = Method {
            member, for a login to the console or for the download of that command's output",
     run: |engine, call, arguments| Box::pin(async move { console_code(&engine, call, &arguments) }),
 };
+
+pub(super) const CONSOLE_VALUE: Method = Method {
+    name: "console_value",
+    class: MethodClass::Here,
+    right: Right::LoggedIn,
+    arguments: &["text", "strings"],
+    signatures: &[&["struct", "string"], &["struct", "string", "array"]],
+    help: "console_value(text[, strings]): {value, warnings}; reads a value as the command line \
+           does. Words at and below the JSON pointers in `strings` stay texts",
+    run: |_, _, arguments| Box::pin(async move { console_value(&arguments) }),
+};
+
+/// No parameter has more places for texts.
+const POINTERS_MAX: usize = 64;
+
+fn console_value(a: &Arguments) -> Result<Value, RpcError> {
+    let invalid = |field, why: String| RpcError::new(ErrorCode::InvalidArguments, why).field(field);
+    let text = a.text(0)?;
+    let strings =
+        Option::<Vec<String>>::deserialize(a.value(1)).ok().map(Option::unwrap_or_default);
+    let strings = strings.filter(|pointers| pointers.len() <= POINTERS_MAX).ok_or_else(|| {
+        invalid("strings", format!("`strings` is a list of {POINTERS_MAX} JSON pointers at most"))
+    })?;
+    let unreadable = |error: YamlError| invalid("text", error.to_string());
+    let mut node = yaml::read_value(text).map_err(unreadable)?;
+    node.keep_strings(&strings);
+    let value = node.to_value().map_err(unreadable)?;
+    let mut warnings = node.ambiguous_numbers(text, &strings);
+    let first_line = text.lines().next().unwrap_or_default();
+    if value == text && first_line.split_once(": ").is_some_and(|(key, _)| !key.contains(' ')) {
+        warnings.push("this is kept as a text; write a map in braces: {key: value}".to_owned());
+    }
+    Ok(json!({"value": value, "warnings": warnings}))
+}
 
 fn console_code(engine: &Engine, call: Call, a: &Arguments) -> Result<Value, RpcError> {
     let settings = engine.settings.load();

@@ -62,8 +62,7 @@ fn first_place(engine: &Engine, filter: &Filter) -> Place {
 /// What one look at the retained events gives: what to deliver, and where to go on.
 fn page(engine: &Engine, user: &str, filter: &Filter, at: Place) -> (Vec<Value>, Place) {
     let page = engine.board.events_after(at.cursor, PAGE);
-    let state = engine.board.state();
-    let sees_all = state.sees_every_job(user);
+    let viewer = engine.viewer(user);
     let mut out = Vec::new();
     if let Some((from, to)) = page.gap {
         out.push(json!({"gap": {"from": cursor_text(from), "to": cursor_text(to)}}));
@@ -74,11 +73,11 @@ fn page(engine: &Engine, user: &str, filter: &Filter, at: Place) -> (Vec<Value>,
     let open = |event: &Event| {
         matches!(event.what, What::Node { .. } | What::Cluster { .. } | What::Master { .. })
     };
-    let may_see = |event: &Event| sees_all || event.user() == user || open(event);
+    let may_see = |event: &Event| viewer.sees(event.user(), event.job()) || open(event);
     let seen = |event: &&Event| may_see(event) && filter.wants(user, event);
     out.extend(page.events.iter().filter(seen).map(Event::to_json));
     let (words, heard) = engine.metrics.progress.after(at.words);
-    let seen = |word: &&Word| (sees_all || word.user == user) && filter.wants_word(user, word);
+    let seen = |word: &&Word| viewer.sees(&word.user, &word.job) && filter.wants_word(user, word);
     out.extend(words.iter().filter(seen).map(Word::to_json));
     out.retain_mut(|event| {
         let Some(job) = event["job"].as_str().filter(|_| filter.parts).map(str::to_owned) else {

@@ -40,7 +40,9 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
     let mut request = Request::read(a.value(0))?;
     let user = user_of(&call).to_owned();
     let state = engine.board.state();
-    let sees_all = state.sees_every_job(&user);
+    let viewer = engine.viewer(&user);
+    let sees_all = viewer.sees_all;
+    request.filter.first_own_job = viewer.first_job;
     request.filter.device = request.filter.device.map(|name| own_name(&state, name));
     if let Some(whole) = &request.filter.whole {
         // A part has the user of its whole and ends after that began, which the indexes know.
@@ -92,7 +94,7 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
 
 /// Records have a device's own name. A device that is gone is found under the name that it had.
 fn own_name(state: &State, name: String) -> String {
-    let registry = Registry::of(&state.config);
+    let registry = Registry::for_one(&state.config, &name);
     Selector::new(&registry.devices).own_name(&name).map_or(name, str::to_owned)
 }
 
@@ -147,7 +149,9 @@ fn live(state: &State, seen: &State, request: &Request, visible_to: Option<&str>
     let jobs = state.jobs.values().rev().filter(|job| {
         (job.stage < Stage::Finished || seen.jobs.contains_key(&job.sequence))
             && request.filter.stage.is_none_or(|stage| stage == job.stage)
-            && visible_to.is_none_or(|user| user == &*job.record.user)
+            && visible_to.is_none_or(|user| {
+                user == &*job.record.user && job.sequence >= request.filter.first_own_job
+            })
             && fits(&job.record, request)
     });
     jobs.take(PAGE_RECORDS_MAX).map(|job| summary(&job.record, job.stage.name())).collect()

@@ -117,8 +117,9 @@ async fn job_start(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Valu
             .hint("job_start returns at once; wait with job_wait"));
     }
     if kwargs.volatile {
+        let _waits = engine.waiting.begin(user_of(&call))?;
         let result = submit::volatile(&engine, &call, a.text(0)?, kwargs).await?;
-        engine.volatile.keep(user_of(&call), &result, false);
+        engine.volatile.keep(&account_of(&engine, &call), &result, false);
         return Ok(json!(result.result_jobid));
     }
     Ok(json!(submit::start(&engine, &call, a.text(0)?, kwargs).await?.id))
@@ -127,12 +128,12 @@ async fn job_start(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Valu
 async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
     let kwargs = Kwargs::read(a.value(1))?;
     let wait = kwargs.wait_ms.map(Duration::from_millis);
+    let waits = engine.waiting.begin(user_of(&call))?;
     if kwargs.volatile {
         let result = submit::volatile(&engine, &call, a.text(0)?, kwargs).await?;
-        engine.volatile.keep(user_of(&call), &result, true);
-        return to_json(&result);
+        engine.volatile.keep(&account_of(&engine, &call), &result, true);
+        return to_json(result);
     }
-    let waits = engine.waiting.begin(user_of(&call))?;
     let _awaits = Awaits::begin(&engine.cluster);
     // Admission makes strings of the numbers in lists, so the job itself cannot warn of those.
     let declaration = tiebeam_jobs::find_any(a.text(0)?).map(|job| &job.declaration);
@@ -159,7 +160,7 @@ async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
             answer.result_warnings.push(warning);
         }
     }
-    to_json(&answer)
+    to_json(answer)
 }
 
 /// The log index of a change that has no committed stamp yet.
@@ -195,9 +196,22 @@ fn is_settled(engine: &Engine, id: &str) -> bool {
     change_index(engine, id).is_none_or(|index| engine.cluster.is_committed(index))
 }
 
-fn to_json(result: &ResultObject) -> Result<Value, RpcError> {
-    serde_json::to_value(result)
-        .map_err(|_| RpcError::new(ErrorCode::Internal, "the result cannot be written as JSON"))
+fn to_json(mut result: ResultObject) -> Result<Value, RpcError> {
+    // The output can be the whole configuration, so it is moved and not copied.
+    let output = result.result_output.take();
+    let mut json = serde_json::to_value(result)
+        .map_err(|_| RpcError::new(ErrorCode::Internal, "the result cannot be written as JSON"))?;
+    if let Some(output) = output {
+        json["result_output"] = output;
+    }
+    Ok(json)
+}
+
+/// The owner of the caller's volatile results, which differs from a deleted namesake.
+fn account_of(engine: &Engine, call: &Call) -> String {
+    let user = user_of(call);
+    let created = tiebeam_core::account::created_in(&engine.board.state().config, user);
+    format!("{user} {}", created.unwrap_or(0))
 }
 
 /// Waits for a job's end: its record, or nothing when the time is over, the node drains or is
@@ -249,7 +263,7 @@ async fn job_wait(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
 }
 
 fn known_volatile(engine: &Engine, call: &Call, id: &str) -> Result<ResultObject, RpcError> {
-    engine.volatile.find(user_of(call), id).ok_or_else(|| RpcError::unknown_job_id(id))
+    engine.volatile.find(&account_of(engine, call), id).ok_or_else(|| RpcError::unknown_job_id(id))
 }
 
 fn job_finished(engine: &Engine, call: &Call, a: &Arguments) -> Result<Value, RpcError> {
@@ -264,11 +278,11 @@ fn job_finished(engine: &Engine, call: &Call, a: &Arguments) -> Result<Value, Rp
 async fn job_result(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
     let id = a.text(0)?;
     if volatile::is_volatile(id) {
-        return to_json(&known_volatile(&engine, &call, id)?);
+        return to_json(known_volatile(&engine, &call, id)?);
     }
     let (record, ended) = result::visible(&engine, user_of(&call), id)?;
     note_read(&engine, &call, &record);
-    to_json(&match ended && is_settled(&engine, id) {
+    to_json(match ended && is_settled(&engine, id) {
         true => committed_result(&engine, &call, &record).await,
         false => ResultObject::unfinished(id),
     })
@@ -277,7 +291,8 @@ async fn job_result(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
 /// Keeps that somebody read a job that is not theirs.
 pub(super) fn note_read(engine: &Engine, call: &Call, record: &JobRecord) {
     let user = user_of(call);
-    if user != &*record.user && engine.board.state().is_in_any(user, &["auditor"]) {
+    let is_auditor = engine.board.state().is_in_any(user, &["auditor"]);
+    if is_auditor && !engine.viewer(user).owns(&record.user, &record.job) {
         engine.auth.note_auditor_read(user, &submit::source_text(call.source), &record.job);
     }
 }
@@ -332,7 +347,7 @@ async fn job_cancel(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
     let state = engine.board.state();
     let user = user_of(&call);
     // An auditor reads every job's record and does nothing else.
-    let may = user == &*record.user || state.may_cancel_any(user);
+    let may = engine.viewer(user).owns(&record.user, &record.job) || state.may_cancel_any(user);
     if !may {
         engine.auth.note_denied(user, &submit::source_text(call.source), "job_cancel");
         return Err(RpcError::new(

@@ -57,6 +57,7 @@ pub struct Method {
 /// Every method, in the order of names.
 pub static METHODS: &[Method] = &[
     console::CONSOLE_CODE,
+    console::CONSOLE_VALUE,
     events::EVENTS,
     jobs::JOB_CANCEL,
     catalogue::JOB_DESC,

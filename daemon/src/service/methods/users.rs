@@ -14,12 +14,15 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::admit::Kwargs;
 use tiebeam_core::job::parse_job_id;
-use tiebeam_core::proposal::{Body, Revoke};
+use tiebeam_core::proposal::{Body, REVOKED_MAX, Revoke};
 use tiebeam_core::settings;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, time::Time};
 use tiebeamd_front::seam::{Call, Credentials, MethodClass};
 use zeroize::Zeroizing;
+
+/// Logouts of one user in an hour, once half of the room for ended tokens is taken.
+const LOGOUTS_PER_HOUR: usize = 100;
 
 pub(super) const USER_LOGIN: Method = Method {
     name: "user_login",
@@ -100,13 +103,22 @@ async fn user_logout(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
     if claims.user != super::user_of(&call) {
         return Err(RpcError::new(ErrorCode::Forbidden, "this is not a token of yours"));
     }
+    // State has room for a limited number of ended tokens, which one user must not take from all.
+    let is_crowded = engine.board.state().revoked.len() >= REVOKED_MAX / 2;
+    if is_crowded && !engine.logouts.take(&claims.user, 1, LOGOUTS_PER_HOUR) {
+        return Err(too_many_logouts());
+    }
     let revoke = Revoke { token: claims.id.clone(), expires_us: claims.expires_us };
     engine.proposer.propose(Body::Revoke(revoke)).await.map_err(|error| error.to_rpc(true))?;
     match is_ended(&engine.board.state(), &claims) {
         true => Ok(json!(true)),
-        false => Err(RpcError::new(ErrorCode::TooBusy, "too many tokens were ended early")
-            .hint("this one is still good: a new password ends all of a user's tokens")),
+        false => Err(too_many_logouts()),
     }
+}
+
+fn too_many_logouts() -> RpcError {
+    RpcError::new(ErrorCode::TooBusy, "too many tokens were ended early")
+        .hint("this one is still good: a new password ends all of a user's tokens")
 }
 
 /// Whether a token is good no more. State keeps a bounded number of those that were ended early.
@@ -133,10 +145,11 @@ async fn user_init(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Valu
     });
     let state = engine.board.state();
     let hash = crate::home::keys::one_time_hash(a.text(1)?);
-    let one_time = state.credentials.get(name.as_str()).and_then(|c| c.one_time.clone());
-    let fits = one_time.is_some_and(|(kept, until)| {
+    let credential = state.credentials.get(name.as_str());
+    let kept = credential.and_then(|credential| credential.one_time_hash(engine.expiry_clock()));
+    let fits = kept.is_some_and(|kept| {
         use subtle::ConstantTimeEq;
-        bool::from(kept.as_bytes().ct_eq(hash.as_bytes())) && until > engine.board.clock_us()
+        bool::from(kept.as_bytes().ct_eq(hash.as_bytes()))
     });
     if !fits {
         engine.auth.note_failed(&name, &source_text(call.source));
@@ -210,6 +223,7 @@ mod tests {
         let mut state = State { clock_us: 5, ..State::default() };
         let claims = Claims {
             bound: None,
+            wall_offset_us: None,
             user: "alice".to_owned(),
             credential_revision: 1,
             expires_us: 6,

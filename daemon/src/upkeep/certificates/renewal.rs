@@ -28,14 +28,14 @@ use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
 
 /// How often the certificate is looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(3600);
+const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// Pause after a renewal that failed.
 const AGAIN: Duration = Duration::from_secs(30);
 /// Pause while there may be no master yet, and how often that is believed.
 const AT_THE_START: Duration = Duration::from_secs(1);
 const TRIES_AT_THE_START: u32 = 30;
-/// Warnings are logged every so many looks.
-const WARN_EVERY: u32 = 24;
+/// Warnings are logged every so many looks: once a day.
+const WARN_EVERY: u32 = 2880;
 /// Hosts beside the address that a certificate is made out to.
 const HOSTS_MAX: usize = 8;
 
@@ -83,7 +83,12 @@ pub async fn keep(engine: Arc<Engine>) {
     let (mut looks, mut failed) = (0_u32, 0_u32);
     loop {
         let pause = match renew_if_due(&engine).await {
-            Ok(()) => LOOK_EVERY,
+            Ok(()) => {
+                warn(&engine, looks);
+                looks = looks.wrapping_add(1);
+                failed = 0;
+                LOOK_EVERY
+            }
             Err(error) => {
                 let why = report::chain(&error);
                 failed += 1;
@@ -96,10 +101,6 @@ pub async fn keep(engine: Arc<Engine>) {
                 }
             }
         };
-        if pause == LOOK_EVERY {
-            warn(&engine, looks);
-            (looks, failed) = (looks.wrapping_add(1), 0);
-        }
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = engine.stop.cancelled() => return,
@@ -263,7 +264,7 @@ mod tests {
     fn a_clock_from_before_the_authority_signs_nothing() {
         let authority = first_of(&Pki::new().ca, "authority's").expect("it is read");
         assert!(check_begun(&authority, NOW).is_ok());
-        let found = check_begun(&authority, Time(NOW.0 - 2 * 86_400_000_000));
+        let found = check_begun(&authority, Time(authority.not_before.0 - 1_000_000));
         assert!(matches!(found, Err(RenewalError::Behind(begin)) if begin == authority.not_before));
     }
 

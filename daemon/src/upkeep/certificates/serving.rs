@@ -295,16 +295,44 @@ pub fn facts(engine: &Engine) -> Value {
 /// Warnings of certificates that end soon, lack their issuer, or do not cover all members.
 pub fn warnings(engine: &Engine) -> Vec<String> {
     let all = facts(engine);
-    let soon = crate::home::clock::wall_now().0 + WARN_DAYS * 86_400 * 1_000_000;
+    let now = crate::home::clock::wall_now();
+    let state = engine.board.state();
+    let stored = |name| state.config.at(&["ssl"]).and_then(|ssl| ssl.text(name));
+    let has_site_certificate = stored("certificate").is_some();
+    // An authority that has not begun comes first: its node certificates cannot be renewed.
+    let early = ["authority", "node", "clients"].into_iter().find_map(|name| {
+        let begins = tiebeam_proto::time::Time::parse(all[name]["not_before"].as_str()?)?;
+        (begins > now).then(|| not_valid_yet(name, begins, has_site_certificate))
+    });
+    let soon = now.0 + WARN_DAYS * 86_400 * 1_000_000;
     let ends = ["clients", "node", "authority"].into_iter().filter_map(|name| {
         let until = tiebeam_proto::time::Time::parse(all[name]["not_after"].as_str()?)?;
         (until.0 < soon).then(|| format!("the certificate `{name}` ends at {until}"))
     });
-    let state = engine.board.state();
-    let stored = |name| state.config.at(&["ssl"]).and_then(|ssl| ssl.text(name));
     let issuer =
         stored("certificate").and_then(|chain| missing_issuer(engine, chain, stored("authority")));
-    ends.chain(issuer).chain(uncovered(&state)).collect()
+    ends.chain(early).chain(issuer).chain(uncovered(&state)).collect()
+}
+
+fn not_valid_yet(
+    name: &str,
+    begins: tiebeam_proto::time::Time,
+    has_site_certificate: bool,
+) -> String {
+    if name == "authority" && has_site_certificate {
+        return format!(
+            "the certificate `authority` is not valid until {begins}. Clients see the site's \
+             certificate and are not affected, but no node certificate is renewed before then"
+        );
+    }
+    let way_out = match name {
+        "node" => "the node renews it; if its clock is suspect, run clock_accept first",
+        _ => "give a valid one by cert_update; the unix socket works meanwhile",
+    };
+    format!(
+        "the certificate `{name}` is not valid yet, so clients refuse it until {begins}. If this \
+         node's clock is behind, set it right. If the clock was ahead when it was made, {way_out}"
+    )
 }
 
 /// A member that joined after `cert_update`, or was restored at another address: clients refuse it,

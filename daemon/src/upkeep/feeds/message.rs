@@ -97,9 +97,14 @@ impl Message {
 
     /// The text for people, without the link.
     pub fn text(&self) -> String {
+        self.text_with(|detail| detail)
+    }
+
+    /// The same, with `quote` applied to each detail that a user or a program has written.
+    pub fn text_with(&self, quote: impl Fn(String) -> String) -> String {
         let details = [("", "error"), ("", "text"), ("Reason: ", "reason")].into_iter();
         let details = details.filter_map(|(label, key)| {
-            Some(format!("\n{label}{}", line(self.data[key].as_str()?)))
+            Some(format!("\n{label}{}", quote(line(self.data[key].as_str()?))))
         });
         self.title.clone() + &String::from_iter(details)
     }

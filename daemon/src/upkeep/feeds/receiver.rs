@@ -103,19 +103,15 @@ impl Receiver {
     }
 
     async fn mail(&self, message: &Message) -> io::Result<()> {
-        let subject = message.title.replace(|c: char| !c.is_ascii(), "?");
-        let head = "Auto-Submitted: auto-generated\nMIME-Version: 1.0\n\
-                    Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit";
-        let text = format!(
-            "To: {}\nSubject: {subject}\n{head}\n\n{}\n{}\n",
-            *self.to,
-            message.text(),
-            message.url()
-        );
+        let recipients = Vec::from_iter(self.to.split(',').map(str::trim));
+        let sender = self.feed.from.as_deref();
+        let text = mail_text(sender, &recipients, message);
         let path = std::env::var("PATH").map_or("/usr/sbin".to_owned(), |own| own + ":/usr/sbin");
         let mut command = tokio::process::Command::new("sendmail");
         command
-            .args(["-i", "--", &self.to])
+            .args(sender.into_iter().flat_map(|sender| ["-f", sender]))
+            .args(["-i", "--"])
+            .args(&recipients)
             .env_clear()
             .envs(crate::engine::probe::environment())
             .env("PATH", path);
@@ -154,9 +150,29 @@ fn revision(state: &State, name: &str) -> Option<u64> {
     state.config.at(&[SECTION, name]).map(|entry| entry.revision())
 }
 
-/// Users write reasons, and `<!channel>` in one would wake everybody.
+/// A mail as `sendmail` takes it. RFC 5322 allows 998 bytes in a line, so the recipients have a
+/// line each, and the body is quoted-printable.
+fn mail_text(sender: Option<&str>, recipients: &[&str], message: &Message) -> String {
+    let subject = message.title.replace(|c: char| !c.is_ascii(), "?");
+    let body = format!("{}\n{}\n", message.text(), message.url()).replace('\n', "\r\n");
+    let lines = [
+        &format!("To: {}", recipients.join(",\n ")),
+        &format!("Subject: {subject}"),
+        "Auto-Submitted: auto-generated",
+        "MIME-Version: 1.0",
+        "Content-Type: text/plain; charset=utf-8",
+        "Content-Transfer-Encoding: quoted-printable",
+        "",
+        &quoted_printable::encode_to_str(body).replace("\r\n", "\n"),
+    ];
+    sender.map(|sender| format!("From: {sender}\n")).unwrap_or_default() + &lines.join("\n")
+}
+
+/// Users write reasons, and a mention in one would wake everybody. Slack reads `<!channel>`.
+/// Mattermost takes the same format, and reads `@channel` and links everywhere but in a code span.
 fn slack(message: &Message) -> Value {
-    let text = message.text().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    let text = message.text_with(|detail| format!("`{}`", detail.replace('`', "'")));
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     json!({"text": format!("{text}\n{}", message.url())})
 }
 

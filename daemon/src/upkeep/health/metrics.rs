@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use std::sync::atomic::Ordering;
-use tiebeam_core::state::Member;
+use tiebeam_proto::limits::CONFIG_LIMITS;
 
 /// The Prometheus text of a node.
 pub fn text(engine: &Engine) -> String {
@@ -92,14 +92,13 @@ fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let job_files_lag = engine.job_files.lag.load(Ordering::Relaxed);
     let skipped = engine.job_files.skipped.load(Ordering::Relaxed);
     let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-    let is_online = |member: &&Member| engine.cluster.is_online(member.raft_id);
-    let online = count(state.members.values().filter(is_online).count());
+    let online = state.members.values().filter(|member| engine.cluster.is_online(member.raft_id));
     vec![
         ("applied_index", "Log index applied here", state.applied),
         ("term", "Newest raft term known here", engine.role.borrow().term),
         ("is_master", "Whether this node is the master", u64::from(engine.is_master())),
         ("members", "Members of the cluster", count(state.members.len())),
-        ("members_online", "Members heard within an election timeout", online),
+        ("members_online", "Members heard within an election timeout", count(online.count())),
         ("feature_level", "Feature level of the cluster", u64::from(state.feature_level)),
         (
             "clock_suspect",
@@ -107,6 +106,8 @@ fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
             u64::from(engine.cluster.clocks.is_suspect(&state)),
         ),
         ("config_revision", "Revision of the configuration", state.revision),
+        ("config_bytes", "Bytes of the configuration", count(state.config.bytes())),
+        ("config_bytes_max", "Bytes that users may give it", count(CONFIG_LIMITS.1)),
         ("published_revision", "Revision of the published file", engine.published.revision()),
         ("live_jobs", "Jobs that are not archived", count(state.jobs.len())),
         ("waiting_jobs", "Jobs that wait for locks", count(state.waiting.len())),

@@ -1,6 +1,7 @@
 //! What this node can tell of itself, of revisions and of records: read-only answers for methods
 //! and job functions.
 
+mod addresses;
 pub mod debug;
 pub mod metrics;
 
@@ -10,10 +11,11 @@ use crate::state::counters::HeldBack;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tiebeam_core::State;
 use tiebeam_core::state::{Chain, Member, Proof};
+use tiebeam_core::{State, room};
 use tiebeam_jobs::JobError;
 use tiebeam_proto::chain::to_text as text_of;
+use tiebeam_proto::limits::CONFIG_LIMITS;
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
 use tiebeamd_store::history::Proven;
@@ -136,6 +138,7 @@ pub fn problems(engine: &Engine) -> Vec<Problem> {
     }
     let retention = crate::upkeep::retention::warning(engine);
     retention.into_iter().for_each(|text| of_all("history_size", text));
+    configuration_size(&state).into_iter().for_each(|text| of_all("configuration_size", text));
     let certificates = crate::upkeep::certificates::serving::warnings(engine);
     certificates.into_iter().for_each(|text| of_all("certificate", text));
     problems
@@ -180,12 +183,23 @@ fn problems_here(engine: &Engine) -> Vec<Problem> {
     }
     log_held_back(&engine.metrics.log_held_back).into_iter().for_each(|text| add("log", text));
     let state = engine.board.state();
-    if voters::is_only_voter(&state, engine.identity.node_id) {
+    let node = engine.identity.node_id;
+    let settings = engine.settings.load();
+    addresses::problems(&state, node, &settings).into_iter().for_each(|text| add("address", text));
+    if voters::is_only_voter(&state, node) {
         for (from, to) in engine.history.gaps(state.chain.floor_index.max(1)) {
             add("history_gap", format!("history: {}", missing(from, to, true)));
         }
     }
     problems
+}
+
+fn configuration_size(state: &State) -> Option<String> {
+    let percent = state.config.bytes() * 100 / CONFIG_LIMITS.1;
+    (percent >= room::WARN_PERCENT).then(|| {
+        let mib = CONFIG_LIMITS.1 >> 20;
+        format!("the configuration has {percent} % of its {mib} MiB: {}", room::WAY_OUT)
+    })
 }
 
 /// Names the members that do not answer. Only the master hears from every member often enough to

@@ -59,7 +59,10 @@ pub fn report_now(engine: &Engine) -> MemberReport {
         feature_level: u64::from(FEATURE_LEVEL),
         key: engine.cluster.key(),
         leaving: false,
-        cannot_lead: log_stalls || history_from > floor || metrics.index_out_of_use.load(Relaxed),
+        cannot_lead: log_stalls
+            || history_from > floor
+            || metrics.index_out_of_use.load(Relaxed)
+            || !engine.space.is_enough(),
         log_stalls,
     }
 }
@@ -250,7 +253,8 @@ fn elder(state: &State, own: u64, refusing: &[u32], answering: &[u64]) -> Option
 }
 
 /// To whom the master leaves its office: to an older member if a voter refuses this one, or to the
-/// next one if this node may not lead. Only to one that may and can lead itself.
+/// next one if this node may not lead or has a full disk.
+/// Only to one that may and can lead itself.
 fn heir(engine: &Engine, state: &State, electable: bool) -> Option<u64> {
     let mut next = successors(&engine.cluster, state);
     next.retain(|one| could_lead(&engine.cluster, state, *one));
@@ -303,7 +307,7 @@ impl Candidacy {
         // asked all the time.
         if engine.cluster.is_master()
             && self.tried.is_none_or(|at| at.elapsed() > timeout * TRY_TIMEOUTS)
-            && let Some(next) = heir(engine, state, able)
+            && let Some(next) = heir(engine, state, able && engine.space.is_enough())
         {
             self.tried = Some(Instant::now());
             engine.proposer.transfer(Some(next));

@@ -1,10 +1,10 @@
 //! The writing side of the segments: opening the folder, appending blocks, making them durable.
 //!
 //! One thread owns it. [`Segments::append`] hands a block to the operating system and returns;
-//! [`Segments::sync`] makes everything appended durable. A write or sync that failed is never tried
-//! again on the same pages: the caller stops. Opening cuts a torn tail, refuses damage, and brings
-//! the history to the head that State names: what lies beyond it is cut, and what is missing below
-//! it becomes a gap.
+//! [`Segments::sync`] makes everything appended durable. A sync that failed is never tried again on
+//! the same pages: the caller stops. Opening cuts a torn tail, refuses damage, and brings the
+//! history to the head that State names: what lies beyond it is cut, and what is missing below it
+//! becomes a gap.
 
 use super::HistoryError;
 use super::block::{Block, LEVEL};
@@ -229,7 +229,8 @@ impl Segments {
     ///
     /// # Errors
     /// [`HistoryError::OutOfOrder`] or [`HistoryError::Forked`] if they do not follow the newest
-    /// record, or what the operating system said; then nothing may be appended any more.
+    /// record, or what the operating system said; then nothing may be appended any more, unless the
+    /// disk was only full.
     pub(super) fn append(&mut self, entries: &[Entry]) -> Result<Arc<Block>, HistoryError> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return Err(HistoryError::OutOfOrder { index: 0, expected: 1 });

@@ -12,6 +12,9 @@ use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 /// Bytes of a reason that a list shows; the record has the whole.
 const NOTE_BYTES_MAX: usize = 120;
 
+/// Stands in the indexes for the word of a pruned record, which tells it from an event.
+const PRUNED: &str = "pruned";
+
 /// A job's id, `<node id>.<sequence>`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobId {
@@ -83,6 +86,10 @@ pub struct Facts {
     pub revision: Option<u64>,
     /// The beginning of its reason, or the object of the audit record.
     pub note: String,
+    /// The word of an event. Outlines of earlier versions have none.
+    pub event: String,
+    /// By how much the clock that told an event or an access was ahead of the master's.
+    pub clock_offset_us: i64,
 }
 
 #[derive(Deserialize)]
@@ -90,6 +97,8 @@ struct Seen {
     job: Option<String>,
     addendum: Option<String>,
     audit: Option<String>,
+    event: Option<String>,
+    clock_offset_us: Option<i64>,
     tree: Option<SeenTree>,
     name: Option<String>,
     user: Option<String>,
@@ -178,6 +187,8 @@ impl Facts {
                 Some(tree) => format!("the configuration at revision {}", tree.revision),
                 None => cut(seen.reason.or(seen.object).or(seen.note).unwrap_or_default()),
             },
+            event: seen.event.unwrap_or_default(),
+            clock_offset_us: seen.clock_offset_us.unwrap_or(0),
         }
     }
 
@@ -202,7 +213,27 @@ impl Facts {
             ended: ended.0,
             revision: record.result.result_revision,
             note: cut(record.reason.clone().unwrap_or_default()),
+            ..Facts::default()
         }
+    }
+
+    /// The time of the last stage by the master's clock.
+    pub fn ended_by_master(&self) -> i64 {
+        self.ended.saturating_sub(self.clock_offset_us)
+    }
+
+    /// The name under which the indexes have the record.
+    pub(super) fn word(&self) -> &str {
+        match self.subject {
+            Subject::Other if self.kind == Some(Kind::Read) => PRUNED,
+            Subject::Other => &self.event,
+            _ => &self.name,
+        }
+    }
+
+    /// Whether this is an event, or may be one: earlier versions noted no word.
+    pub(super) fn may_be_event(&self) -> bool {
+        self.subject == Subject::Other && self.word() != PRUNED
     }
 
     /// The job that this is the record of.

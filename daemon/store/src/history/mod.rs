@@ -31,8 +31,9 @@
 //! tail and is cut; the replay delivers it again. A search passes over a bounded number of records
 //! per page, so a page may be short, or empty, and still have a cursor.
 //!
-//! Side: persist. What cannot be written stops the thread, and with it every acknowledgement that
-//! waits for it; what cannot be read is an error with the file and the place.
+//! Side: persist. A full disk makes the thread wait. Any other write error stops the thread, and
+//! with it every acknowledgement that waits for it; what cannot be read is an error with the file
+//! and the place.
 //!
 //! [`Archived`]: tiebeam_proto::record::Archived
 
@@ -41,10 +42,12 @@ mod block;
 pub mod export;
 mod facts;
 mod fill;
+mod filter;
 mod gap;
 mod hot;
 mod index;
 mod library;
+mod options;
 mod outline;
 mod prune;
 mod query;
@@ -67,10 +70,12 @@ mod tests;
 pub use append::Opened;
 pub use facts::{Facts, JobId, Subject};
 pub use fill::{Filled, Misfit};
+pub use filter::{Filter, Request, Subjects};
 pub use index::{Batch, HotIndex, IndexError, Row, SledIndex};
-pub use query::{History, Linked, Revisions};
-pub use search::{Filter, PAGE_RECORDS_MAX, Page, Request};
-pub use thread::{HistoryHandle, HistoryThread, Metrics, Start};
+pub use options::Start;
+pub use query::{History, Linked, Revisions, changes_path};
+pub use search::{Found, PAGE_RECORDS_MAX, Page};
+pub use thread::{HistoryHandle, HistoryThread, Metrics};
 pub use transfer::{PARCEL_BYTES, Parcel, ParcelError};
 pub use verify::{Problem, Proven, Report, verify_behind, verify_segments};
 
@@ -156,6 +161,15 @@ impl HistoryError {
     fn io(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> HistoryError {
         let path = path.to_owned();
         move |source| HistoryError::Io { operation, path, source }
+    }
+
+    /// Whether a write, not a sync, failed for want of room.
+    fn is_disk_full(&self) -> bool {
+        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        let HistoryError::Io { operation: "write" | "create", source, .. } = self else {
+            return false;
+        };
+        matches!(source.kind(), StorageFull | QuotaExceeded)
     }
 
     fn damaged(path: &Path, offset: u64, what: impl Into<String>) -> HistoryError {

@@ -105,18 +105,19 @@ pub(super) fn pack<'a>(first: u64, facts: impl ExactSizeIterator<Item = &'a Fact
     let mut rows = Vec::new();
     let (mut times, mut before, mut sequence) = ((i64::MAX, i64::MIN), 0i64, 0i64);
     for fact in facts {
-        times = (times.0.min(fact.ended), times.1.max(fact.ended));
+        let ended = fact.ended_by_master();
+        times = (times.0.min(ended), times.1.max(ended));
         rows.push(flags(fact));
         if let Subject::Job(id) | Subject::Addendum(id) = fact.subject {
             put_int(&mut rows, u64::from(id.node));
             put_signed(&mut rows, (id.sequence as i64).wrapping_sub(sequence));
             sequence = id.sequence as i64;
         }
-        put_int(&mut rows, names.code(&fact.name.as_str()));
+        put_int(&mut rows, names.code(&fact.word()));
         put_int(&mut rows, users.code(&fact.user.as_str()));
         put_int(&mut rows, nodes.code(&fact.nodes.as_slice()));
         put_signed(&mut rows, fact.begun.wrapping_sub(before));
-        put_signed(&mut rows, fact.ended.wrapping_sub(fact.begun));
+        put_signed(&mut rows, ended.wrapping_sub(fact.begun));
         put_int(&mut rows, fact.revision.map_or(0, |revision| revision.saturating_add(1)));
         put_bytes(&mut rows, fact.note.as_bytes());
         before = fact.begun;
@@ -176,14 +177,19 @@ impl<'a> Outline<'a> {
         let ended = before.wrapping_add(reader.signed()?);
         let revision = reader.int()?.checked_sub(1);
         let note = std::str::from_utf8(reader.bytes()?).ok()?.to_owned();
+        let subject = match flags & 3 {
+            0 => Subject::Job(id),
+            1 => Subject::Addendum(id),
+            2 => Subject::Audit,
+            _ if flags >> 2 & 3 == 0 => Subject::Tree,
+            _ => Subject::Other,
+        };
+        let (name, event) =
+            if subject == Subject::Other { (String::new(), name) } else { (name, String::new()) };
         Some(Facts {
-            subject: match flags & 3 {
-                0 => Subject::Job(id),
-                1 => Subject::Addendum(id),
-                2 => Subject::Audit,
-                _ if flags >> 2 & 3 == 0 => Subject::Tree,
-                _ => Subject::Other,
-            },
+            subject,
+            event,
+            clock_offset_us: 0,
             kind: match flags & 3 {
                 3 => None,
                 _ => {
@@ -245,11 +251,12 @@ mod tests {
                 ended: i64::MAX - at as i64,
                 revision: (at > 2).then_some(at as u64),
                 note: "é".repeat(at),
+                ..Facts::default()
             });
         }
         facts.push(Facts { subject: Subject::Audit, ..Facts::default() });
         facts.push(Facts { subject: Subject::Tree, ..Facts::default() });
-        facts.push(Facts::default());
+        facts.push(Facts { event: "started".into(), ..Facts::default() });
         let bytes = pack(40, facts.iter());
         let outline = Outline::read(&bytes).unwrap();
         assert_eq!((outline.first, outline.count), (40, 10));

@@ -273,7 +273,7 @@ impl History {
             below = made.checked_sub(1);
             if let Some(record) = self.record(index)? {
                 let late = since.is_none_or(|since| Facts::of(&record.canonical).ended >= since.0);
-                if late && path.is_none_or(|path| touches(&record.canonical, path)) {
+                if late && path.is_none_or(|path| changes_path(&record.canonical, path)) {
                     page.records.push((made, record));
                 }
             }
@@ -420,8 +420,8 @@ impl History {
     }
 }
 
-/// Whether the record's change has to do with this path.
-fn touches(canonical: &[u8], path: &str) -> bool {
+/// Whether the record's change is at, above or below this path.
+pub fn changes_path(canonical: &[u8], path: &str) -> bool {
     let inside = |inner: &str, outer: &str| {
         inner
             .strip_prefix(outer)

@@ -159,6 +159,10 @@ impl Queue {
         self.room.notify_all();
     }
 
+    pub(super) fn is_stopping(&self) -> bool {
+        self.lock().stopping
+    }
+
     /// Takes no more records; the thread ends when it has written what is here.
     pub(super) fn stop(&self) {
         self.lock().stopping = true;

@@ -178,12 +178,14 @@ impl Tables {
                 Subject::Audit | Subject::Tree | Subject::Other => {}
             }
             self.revisions.extend(facts.revision.map(|revision| (revision, index)));
-            let (low, high) = self.times.unwrap_or((facts.ended, facts.ended));
-            self.times = Some((low.min(facts.ended), high.max(facts.ended)));
+            let ended = facts.ended_by_master();
+            let (low, high) = self.times.unwrap_or((ended, ended));
+            self.times = Some((low.min(ended), high.max(ended)));
             for term in terms(facts) {
                 self.term(term);
             }
         }
+        self.term(HAS_EVENT_TERMS.to_vec());
         let outline = outline::pack(first, run.iter());
         self.runs.extend_from_slice(&first.to_be_bytes());
         self.runs.extend_from_slice(&self.outline_bytes.to_be_bytes());
@@ -257,10 +259,14 @@ fn terms(facts: &Facts) -> impl Iterator<Item = Vec<u8>> {
     let text = |field: u8, text: &str| (!text.is_empty()).then(|| term(field, text.as_bytes()));
     let outcome = facts.outcome.map(|outcome| term(b'o', outcome.name().as_bytes()));
     let nodes = facts.nodes.iter().map(|node| term(b'd', &node.to_be_bytes()));
-    text(b'n', &facts.name).into_iter().chain(text(b'u', &facts.user)).chain(outcome).chain(nodes)
+    let texts = [text(b'n', &facts.name), text(b'u', &facts.user), text(b'e', &facts.event)];
+    texts.into_iter().flatten().chain(outcome).chain(nodes)
 }
 
-/// One term: `n` name, `u` user, `d` node, `o` outcome.
+/// The term that tells an index file with the words of events from one of an earlier version.
+pub(super) const HAS_EVENT_TERMS: &[u8] = b"e";
+
+/// One term: `n` name, `u` user, `d` node, `o` outcome, `e` event.
 pub(super) fn term(field: u8, value: &[u8]) -> Vec<u8> {
     let mut term = Vec::with_capacity(1 + value.len());
     term.push(field);

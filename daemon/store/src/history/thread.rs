@@ -7,6 +7,7 @@
 //! cannot write ends it: from then on everything that would need it is refused, with the reason.
 
 use super::append::{Entry, Opened, Segments};
+use super::block::Block;
 use super::facts::Facts;
 use super::fill::Filler;
 use super::hot::{self, Hot};
@@ -15,7 +16,7 @@ use super::prune::{self, Reads};
 use super::query::{History, Shared};
 use super::queue::{Queue, Synced, Taken, Wish};
 use super::segment::Segment;
-use super::{HistoryError, SEGMENT_BYTES};
+use super::{HistoryError, Start};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -36,43 +37,11 @@ const INDEX_SYNC_EVERY: Duration = Duration::from_secs(10);
 const INDEX_AGAIN: Duration =
     if cfg!(test) { Duration::from_millis(20) } else { Duration::from_secs(10) };
 
+/// Pause before a write to a full disk is tried again.
+const ROOM_AGAIN: Duration = Duration::from_millis(100);
+
 /// Blocks whose rows are removed in one go: about 10 ms of work, with records waiting.
 const RETIRE_BLOCKS: usize = 8;
-
-/// How to open a history.
-#[derive(Clone, Debug)]
-pub struct Start {
-    /// `<data>/history`.
-    pub folder: PathBuf,
-    /// `<data>/index`.
-    pub index_folder: PathBuf,
-    /// State's chain head, if records beyond it are to be cut and missing ones to be known; else
-    /// whatever is here stays, and replayed records are compared with it.
-    pub expected: Option<Head>,
-    /// Records beyond `expected` stay, and are compared with what is replayed.
-    pub keep_beyond: bool,
-    /// Bytes at which a segment is full.
-    pub segment_bytes: u64,
-}
-
-impl Start {
-    /// A history in `<data>/history` and `<data>/index` with the usual sizes.
-    pub fn at(data_folder: &std::path::Path, expected: Option<Head>) -> Start {
-        Start {
-            folder: data_folder.join("history"),
-            index_folder: data_folder.join("index"),
-            expected,
-            keep_beyond: false,
-            segment_bytes: SEGMENT_BYTES,
-        }
-    }
-
-    /// The history of a node that recovers from a snapshot with this chain head. What is missing
-    /// below the head is a gap, for the snapshot may be a peer's; what lies beyond it stays.
-    pub fn behind(data_folder: &std::path::Path, head: Head) -> Start {
-        Start { keep_beyond: true, ..Start::at(data_folder, Some(head)) }
-    }
-}
 
 /// What the history counts. Everything is since the start, but for the positions.
 #[derive(Debug, Default)]
@@ -428,7 +397,7 @@ impl Writer {
         facts: &[Arc<super::Facts>],
     ) -> Result<(), HistoryError> {
         let before = self.segments.open_bytes();
-        let block = self.segments.append(entries)?;
+        let block = self.append_when_there_is_room(entries)?;
         self.on_index(|hot| hot.put(&block, facts))?;
         let metrics = &self.shared.metrics;
         let bytes: usize = entries.iter().map(|entry| entry.canonical.len()).sum();
@@ -441,6 +410,23 @@ impl Writer {
             self.tried.clear();
         }
         Ok(())
+    }
+
+    /// A write that found no room may be repeated, unlike a sync. Meanwhile the node releases its
+    /// reserve and refuses new jobs, and readers find the records in memory.
+    fn append_when_there_is_room(&mut self, entries: &[Entry]) -> Result<Arc<Block>, HistoryError> {
+        let mut is_logged = false;
+        loop {
+            match self.segments.append(entries) {
+                Err(error) if error.is_disk_full() && !self.shared.queue.is_stopping() => {
+                    if !std::mem::replace(&mut is_logged, true) {
+                        tracing::error!(reason = %chain(&error), "the history waits for room");
+                    }
+                    std::thread::sleep(ROOM_AGAIN);
+                }
+                appended => return appended,
+            }
+        }
     }
 
     /// Does something with the hot index; if that fails, makes the index again and goes on. An

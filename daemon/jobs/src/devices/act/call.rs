@@ -168,7 +168,10 @@ pub(super) fn is_one(params: &Params) -> bool {
 }
 
 fn locks(state: &State, params: &Params) -> Vec<Lock> {
-    let one = is_one(params).then(|| given::devices(&Registry::of(&state.config), params));
+    let one = is_one(params).then(|| {
+        let registry = Registry::for_one(&state.config, &given::selectors(params).concat());
+        given::devices(&registry, params)
+    });
     let Some(Device { target, .. }) = one.and_then(|found| found.ok()?.pop()) else {
         return Vec::new();
     };
@@ -178,6 +181,11 @@ fn locks(state: &State, params: &Params) -> Vec<Lock> {
 
 /// The scope of a call of `job`. An unknown device is refused like a device of others.
 pub(crate) fn scope(job: &str, state: &State, caller: Principal<'_>, params: &Params) -> Scope {
+    let has_permit = state.permits_of(caller.user, caller.now).next().is_some();
+    // A child job inherits its permits, and is always about one device.
+    if !has_permit && !state.is_issuer(caller.user) && !is_one(params) {
+        return Scope::default();
+    }
     let registry = Registry::of(&state.config);
     let rights = Rights::of(state, caller, &registry);
     let call = Call::read(params).ok().filter(|call| call.job == job);

@@ -50,7 +50,8 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     call.check_reason(machine.job()?.record.reason.as_deref())?;
     let is_meant =
         |hold: &&Hold| run.text("after").is_none_or(|job| hold.job.as_deref() == Some(job));
-    let Some(hold) = device.entry.held.as_ref().filter(is_meant) else {
+    let current = Hold::on(&run.state().config, machine.name());
+    let Some(hold) = current.as_ref().filter(is_meant) else {
         return Ok(json!({"result": "not held"}));
     };
     let mut versions = machine.decided("rested", until_rested(&machine, hold, true)).await?;

@@ -180,7 +180,7 @@ async fn carry_out(run: &Run) -> Result<Value, JobError> {
 /// The plan of an earlier job as it holds now, and that job's parameters.
 async fn earlier(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
     let state = run.state();
-    let record = stored::plan(run, id).filter(|record| state.may_see(run.caller(), &record.user));
+    let record = stored::plan(run, id).filter(|plan| run.viewer().sees(&plan.user, &plan.job));
     let record = record.ok_or_else(|| JobError::Failed(format!("there is no plan {id}")))?;
     let called = run.world().own_job().and_then(|job| job.record.stages.submitted);
     let age_us = called.zip(record.stages.finished).map(|(called, made)| called.0 - made.0);

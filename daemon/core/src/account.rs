@@ -1,0 +1,186 @@
+//! Accounts, as opposed to user names.
+//!
+//! A name can be given to somebody else after `user_delete`, and a rollback can swap the account
+//! behind a name. Nothing of the former account passes to the new one. An account begins with the
+//! revision that wrote its user id, which no job changes afterwards.
+
+use crate::job::{Job, parse_job_id};
+use crate::state::{Denied, Rule, State};
+use crate::tree::Tree;
+use std::sync::Arc;
+
+/// A caller as far as the visibility of jobs is concerned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Viewer {
+    /// The user's name.
+    pub user: String,
+    /// Whether the user sees the jobs of everybody.
+    pub sees_all: bool,
+    /// Jobs of this name with a lower sequence number are those of a former account.
+    pub first_job: u64,
+}
+
+impl Viewer {
+    /// The viewer whose account began with the job `first_job`.
+    pub fn new(state: &State, user: &str, first_job: u64) -> Viewer {
+        Viewer { user: user.to_owned(), sees_all: state.sees_every_job(user), first_job }
+    }
+
+    /// Whether the job with this user and id is one of the viewer's account.
+    pub fn owns(&self, owner: &str, job: &str) -> bool {
+        owner == self.user && parse_job_id(job).is_some_and(|(_, number)| number >= self.first_job)
+    }
+
+    /// Whether the viewer may see the job with this user and id.
+    pub fn sees(&self, owner: &str, job: &str) -> bool {
+        self.sees_all || self.owns(owner, job)
+    }
+}
+
+/// The revision that created the present account of this name.
+pub fn created_in(config: &Tree, user: &str) -> Option<u64> {
+    config.at(&["users", user, "id"]).map(|id| id.revision())
+}
+
+/// The names whose account ends or begins with a change. A name that is swapped is in both lists.
+#[derive(Debug, Default)]
+pub(crate) struct AccountChanges {
+    pub ended: Vec<Arc<str>>,
+    pub begun: Vec<Arc<str>>,
+}
+
+impl AccountChanges {
+    pub(crate) fn between(old: &Tree, new: &Tree) -> AccountChanges {
+        let mut changes = AccountChanges::default();
+        let old = old.at(&["users"]).and_then(|users| users.as_map());
+        let new = new.at(&["users"]).and_then(|users| users.as_map());
+        let Some((old, new)) = old.zip(new) else { return changes };
+        for (name, before, after) in old.differences(new) {
+            let before = before.as_ref().and_then(|user| user.field("id"));
+            let after = after.as_ref().and_then(|user| user.field("id"));
+            if before != after {
+                changes.ended.extend(before.map(|_| name.clone()));
+                changes.begun.extend(after.map(|_| name));
+            }
+        }
+        changes
+    }
+}
+
+impl State {
+    /// Checks the rights of a live job's user again.
+    pub fn may_go_on<'a>(&self, job: &'a Job) -> Result<Rule<'a>, Denied> {
+        if job.is_account_deleted {
+            return Err(Denied::NoSuchUser(job.record.user.to_string()));
+        }
+        self.may(&job.record.user, &job.needs)
+    }
+
+    /// Notes where the jobs of new accounts begin, and marks the live jobs of ended ones.
+    pub(crate) fn note_accounts(&mut self, AccountChanges { ended, begun }: &AccountChanges) {
+        for user in ended {
+            self.first_jobs.remove(user);
+        }
+        for user in begun {
+            self.first_jobs.insert(user.clone(), self.last_job + 1);
+        }
+        if ended.is_empty() {
+            return;
+        }
+        let own = self.jobs.values().filter(|job| ended.contains(&job.record.user));
+        for sequence in own.map(|job| job.sequence).collect::<Vec<_>>() {
+            if let Some(job) = self.jobs.get_mut(&sequence) {
+                Arc::make_mut(job).is_account_deleted = true;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{apply, state, submission};
+    use crate::genesis::user_entry;
+    use crate::level;
+    use crate::member::JoinToken;
+    use crate::permit::Permit;
+    use crate::proposal::{Body, Submission, Write};
+
+    fn write(state: &mut State, writes: &[Write]) {
+        let tried = state.try_writes(writes).unwrap();
+        state.keep(&tried);
+    }
+
+    fn kim(id: i64) -> Write {
+        Write::Set { path: "users/kim".into(), value: user_entry(id, "exaadm", &[]) }
+    }
+
+    /// kim has a password, a permit, a join token and a waiting job.
+    fn with_kim(feature_level: u32) -> State {
+        let mut state = State { feature_level, ..state() };
+        let permit = Permit { to: "kim".into(), by: "admin".into(), ..Permit::default() };
+        let token = JoinToken { issuer: "kim".into(), expires_us: 1 << 40, ..JoinToken::default() };
+        write(
+            &mut state,
+            &[
+                kim(4001),
+                Write::Credential { user: "kim".into(), hash: Some("h".into()), one_time: None },
+                Write::Permit { id: 1, permit: Box::new(permit) },
+                Write::JoinToken { id: "t".into(), token },
+            ],
+        );
+        let credential_revision = state.credential_revision("kim").unwrap();
+        let call = Submission { user: "kim".into(), credential_revision, ..submission(&state) };
+        apply(&mut state, Body::Submit(Box::new(call)));
+        state
+    }
+
+    fn left(state: &State) -> [bool; 4] {
+        [
+            state.credentials.contains_key("kim"),
+            state.permits.issued.contains_key(&1),
+            state.join_tokens.contains_key("t"),
+            state.may_go_on(&state.jobs[&1]).is_ok(),
+        ]
+    }
+
+    #[test]
+    fn a_new_account_inherits_nothing_from_its_namesake() {
+        let mut recreated = with_kim(level::ACCOUNTS);
+        assert_eq!(left(&recreated), [true; 4]);
+        write(&mut recreated, &[Write::Remove { path: "users/kim".into() }]);
+        write(&mut recreated, &[kim(4001)]);
+        assert_eq!(left(&recreated), [false; 4]);
+        assert_eq!(recreated.first_jobs["kim"], 2);
+
+        let mut swapped = with_kim(level::ACCOUNTS);
+        write(&mut swapped, &[kim(4002)]);
+        assert_eq!(left(&swapped), [false; 4]);
+    }
+
+    #[test]
+    fn an_old_log_replays_as_it_did() {
+        let mut swapped = with_kim(level::MAKERS);
+        write(&mut swapped, &[kim(4002)]);
+        assert_eq!(left(&swapped), [true; 4]);
+    }
+
+    #[test]
+    fn a_change_of_an_account_keeps_it() {
+        let mut state = with_kim(level::ACCOUNTS);
+        let created = created_in(&state.config, "kim");
+        write(&mut state, &[Write::Set { path: "users/kim/group".into(), value: "root".into() }]);
+        assert_eq!(left(&state), [true; 4]);
+        assert_eq!(created_in(&state.config, "kim"), created);
+    }
+
+    #[test]
+    fn a_viewer_owns_the_jobs_since_the_account_began() {
+        let kim = Viewer { user: "kim".into(), sees_all: false, first_job: 10 };
+        assert!(kim.sees("kim", "12.11"));
+        assert!(!kim.sees("kim", "13.9"));
+        assert!(!kim.sees("eve", "12.11"));
+        let administrator = Viewer { sees_all: true, ..kim };
+        assert!(administrator.sees("kim", "13.9") && !administrator.owns("kim", "13.9"));
+    }
+}

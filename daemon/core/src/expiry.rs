@@ -1,0 +1,66 @@
+//! When permits, tokens and one-time secrets expire.
+//!
+//! Cluster time stands still while the cluster is off, and a wall clock can be set back. So each of
+//! them has an end on both clocks, and the first end that passes counts.
+
+use crate::level;
+use crate::state::State;
+use tiebeam_proto::time::Time;
+
+/// One moment on both clocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Now {
+    /// Cluster time in microseconds.
+    pub clock_us: u64,
+    /// The wall clock.
+    pub wall: Time,
+}
+
+impl Now {
+    /// A moment at which only cluster time ends anything.
+    pub const fn of_cluster_time(clock_us: u64) -> Now {
+        Now { clock_us, wall: Time(i64::MIN) }
+    }
+
+    /// Whether neither end has passed. What was issued before feature level 9 may lack `until`.
+    pub fn is_before(self, expires_us: u64, until: Option<Time>) -> bool {
+        self.clock_us < expires_us && until.is_none_or(|until| self.wall < until)
+    }
+}
+
+impl State {
+    /// The moment of the last entry. The wall clock is in the entry, so all nodes agree on it.
+    pub(crate) fn now(&self) -> Now {
+        if !self.trusts_wall_clock() {
+            return Now::of_cluster_time(self.clock_us);
+        }
+        Now { clock_us: self.clock_us, wall: self.wall }
+    }
+
+    /// The end by the wall clock of something that the last entry issued.
+    pub(crate) fn until(&self, lasts_us: u64) -> Option<Time> {
+        let until = Time(self.wall.0.saturating_add_unsigned(lasts_us));
+        self.trusts_wall_clock().then_some(until)
+    }
+
+    /// While a clock is suspect, only the check at admission counts, which compares the voters'.
+    fn trusts_wall_clock(&self) -> bool {
+        let is_suspect = self.clocks.values().any(|note| note.suspect_s.is_some());
+        self.feature_level >= level::ACCOUNTS && !is_suspect
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_end_that_passes_counts() {
+        let is_valid =
+            |clock_us, wall, until| Now { clock_us, wall: Time(wall) }.is_before(10, until);
+        assert!(is_valid(9, 99, Some(Time(100))));
+        assert!(!is_valid(9, 100, Some(Time(100))), "the cluster was off");
+        assert!(!is_valid(10, 0, Some(Time(100))), "the wall clock was set back");
+        assert!(is_valid(9, i64::MAX, None));
+    }
+}

@@ -1,0 +1,104 @@
+//! How large the configuration may become.
+//!
+//! Users have 4 MiB. What keeps machines and cluster safe must work in a full configuration, too,
+//! so holds, members and logins have a reserve above that.
+
+use crate::level;
+use crate::path::Path;
+use crate::state::State;
+use crate::tree::{Tree, TreeError};
+use serde_json::Value;
+use tiebeam_proto::limits::{CONFIG_LIMITS, CONFIG_RESERVE_BYTES};
+
+/// The way out of a full configuration.
+pub const WAY_OUT: &str = "delete values, or put the fields that devices share into a profile";
+
+/// From this share on, a configuration is a problem.
+pub const WARN_PERCENT: usize = 80;
+
+fn may_use_reserve(path: &Path) -> bool {
+    let names: Vec<_> = path.names().collect();
+    let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
+    match names[..] {
+        ["nodes", _, "labels", ..] => false,
+        ["nodes", _, ..] => true,
+        ["devices", _, "held" | "pins", ..] => true,
+        ["users", _, "login_enabled" | "credential"] => true,
+        _ => false,
+    }
+}
+
+impl State {
+    /// `config` with `value` at `path`, under the next revision, if there is room for it.
+    pub(crate) fn set_within_limit(
+        &self,
+        config: &Tree,
+        path: &Path,
+        value: &Value,
+    ) -> Result<Tree, TreeError> {
+        let changed = config.set(path, value, self.revision + 1)?;
+        let bytes = changed.bytes();
+        if bytes <= CONFIG_LIMITS.1 || changed.hash() == config.hash() {
+            return Ok(changed);
+        }
+        let fits_reserve = may_use_reserve(path) && bytes <= CONFIG_LIMITS.1 + CONFIG_RESERVE_BYTES;
+        if self.feature_level >= level::ACCOUNTS && (bytes <= config.bytes() || fits_reserve) {
+            return Ok(changed);
+        }
+        Err(TreeError::TreeTooLarge(bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture;
+    use serde_json::json;
+
+    fn full(level: u32) -> State {
+        let mut state = State { feature_level: level, ..fixture::state() };
+        let mut count = 0;
+        for size in [60_000, 600, 1] {
+            let value = json!("x".repeat(size));
+            loop {
+                let at = Path::parse(&format!("app/k{count}")).unwrap();
+                let Ok(config) = state.set_within_limit(&state.config, &at, &value) else { break };
+                state.config = config;
+                count += 1;
+            }
+        }
+        state
+    }
+
+    #[test]
+    fn a_full_configuration_takes_holds_members_and_lock_outs_from_level_9_on() {
+        let long = json!("y".repeat(100));
+        for (level, has_reserve) in [(level::MAKERS, false), (level::ACCOUNTS, true)] {
+            let state = full(level);
+            let fits = |path: &str| {
+                state.set_within_limit(&state.config, &Path::parse(path).unwrap(), &long).is_ok()
+            };
+            for path in ["devices/n1/held", "nodes/12", "nodes/11/suspended", "users/a/credential"]
+            {
+                assert_eq!(fits(path), has_reserve, "{path} at level {level}");
+            }
+            for path in ["app/more", "devices/n1", "nodes/11/labels/rack", "users/eve"] {
+                assert!(!fits(path), "{path} at level {level}");
+            }
+        }
+    }
+
+    #[test]
+    fn above_the_limit_a_value_may_still_shrink() {
+        let mut state = full(level::ACCOUNTS);
+        let held = Path::parse("devices/n1/held").unwrap();
+        let hold = json!("y".repeat(60_000));
+        state.config = state.set_within_limit(&state.config, &held, &hold).unwrap();
+        let set = |bytes: usize| {
+            let at = Path::parse("app/k0").unwrap();
+            state.set_within_limit(&state.config, &at, &json!("z".repeat(bytes)))
+        };
+        assert!(set(60_000).is_ok());
+        assert!(set(60_001).is_err());
+    }
+}

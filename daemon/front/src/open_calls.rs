@@ -1,0 +1,96 @@
+//! The memory of large calls that are open, and of their answers until they are sent.
+//!
+//! A call may wait for minutes, a short batch can ask for a hundred large answers, and a client
+//! need not read them. So both are counted by user. A user who is over the limit gets no further
+//! call begun, and no further large answer of a read. The answer of a change is never dropped.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tiebeam_proto::limits::{OPEN_CALLS_BYTES_MAX, SMALL_CALL_BYTES};
+use tiebeam_proto::{ErrorCode, RpcError};
+
+/// The bytes that each user holds.
+#[derive(Debug, Default)]
+pub struct OpenCalls {
+    all: AtomicUsize,
+    by_user: Mutex<HashMap<String, usize>>,
+}
+
+/// Bytes that are counted until this is dropped.
+#[derive(Debug)]
+pub struct Charge {
+    calls: Arc<OpenCalls>,
+    user: String,
+    bytes: usize,
+}
+
+impl OpenCalls {
+    fn by_user(&self) -> MutexGuard<'_, HashMap<String, usize>> {
+        self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a user may begin another call. One who holds nothing always may.
+    ///
+    /// # Errors
+    /// `too_busy`.
+    pub fn admit(&self, user: &str) -> Result<(), RpcError> {
+        let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
+        let all = self.all.load(Relaxed);
+        if all < user_max {
+            return Ok(());
+        }
+        let (whose, limit) = match self.by_user().get(user) {
+            Some(own) if *own >= user_max => ("your", user_max),
+            Some(_) if all >= all_max => ("all", all_max),
+            _ => return Ok(()),
+        };
+        let text = format!("{whose} open calls and their answers have {} MiB", limit >> 20);
+        Err(RpcError::new(ErrorCode::TooBusy, text)
+            .hint("this call changed nothing; ask for fewer large answers at once"))
+    }
+
+    /// Counts the bytes of a call or an answer, unless they are few.
+    pub fn charge(self: &Arc<Self>, user: &str, bytes: usize) -> Option<Charge> {
+        if bytes <= SMALL_CALL_BYTES {
+            return None;
+        }
+        *self.by_user().entry(user.to_owned()).or_default() += bytes;
+        self.all.fetch_add(bytes, Relaxed);
+        Some(Charge { calls: Arc::clone(self), user: user.to_owned(), bytes })
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.calls.all.fetch_sub(self.bytes, Relaxed);
+        let mut by_user = self.calls.by_user();
+        if let Some(own) = by_user.get_mut(&self.user) {
+            *own -= self.bytes;
+            if *own == 0 {
+                by_user.remove(&self.user);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_over_the_limit_waits_and_others_go_on() {
+        let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
+        let calls = Arc::new(OpenCalls::default());
+        let large = calls.charge("eve", user_max);
+        assert!(calls.admit("eve").is_err());
+        assert!(calls.admit("bob").is_ok());
+        drop(large);
+        assert!(calls.admit("eve").is_ok());
+
+        let _held = [calls.charge("eve", all_max), calls.charge("bob", SMALL_CALL_BYTES + 1)];
+        assert!(calls.admit("bob").is_err());
+        assert!(calls.admit("carol").is_ok());
+        assert!(calls.charge("carol", SMALL_CALL_BYTES).is_none());
+    }
+}

@@ -1,0 +1,116 @@
+//! The parameter `about` of `what_happened`: a path, a node, a device, a user or a job.
+
+use super::of_user;
+use super::question::Question;
+use super::reader::RecordQuery;
+use crate::JobError;
+use tiebeam_core::job::parse_job_id;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::{Job, Path};
+use tiebeam_proto::canonical;
+use tiebeam_proto::timeline::Seen;
+
+/// The jobs by which an account can end.
+const DELETING_JOBS: [&str; 3] = ["user_delete", "config_undo", "config_rollback"];
+
+/// What is asked about.
+pub(super) enum About {
+    Everything,
+    Path(Path),
+    Node(u32),
+    Device(String),
+    User(String),
+    Job(String),
+}
+
+impl About {
+    pub fn read(question: &Question<'_>) -> Result<About, JobError> {
+        let Some(text) = question.run.text("about") else { return Ok(About::Everything) };
+        let unknown = || JobError::failed(format!("there is no {text}"));
+        match text.split_once(':') {
+            Some(("user", name)) => Ok(About::User(name.to_owned())),
+            Some(("device", name)) => Ok(About::Device(name.to_owned())),
+            Some(("job", id)) => Ok(About::Job(id.to_owned())),
+            Some(("node", name)) => node(question, name).map(About::Node).ok_or_else(|| {
+                JobError::failed(format!("{text} never was a member; node_list has the members"))
+            }),
+            Some(("path", at)) => path(at).map(About::Path).ok_or_else(unknown),
+            _ if parse_job_id(text).is_some() => Ok(About::Job(text.to_owned())),
+            _ => About::guess(question, text),
+        }
+    }
+
+    fn guess(question: &Question<'_>, text: &str) -> Result<About, JobError> {
+        let state = &question.state;
+        // Whether another user exists is nobody's business who sees only their own jobs.
+        let may_know = text == question.viewer.user || question.viewer.sees_all;
+        let is_user = may_know && state.credential_revision(text).is_some();
+        let known_node = node(question, text).filter(|node| question.names.contains_key(node));
+        let known_path =
+            path(text).filter(|at| text.contains('/') || state.config.get(at).is_some());
+        match (is_user, known_node, known_path) {
+            (true, None, None) => Ok(About::User(text.to_owned())),
+            (false, Some(node), None) => Ok(About::Node(node)),
+            (false, None, Some(path)) => Ok(About::Path(path)),
+            (false, None, None) if may_know && state.config.at(&["devices", text]).is_some() => {
+                Ok(About::Device(text.to_owned()))
+            }
+            (false, None, None) if may_know && was_a_user(question, text)? => {
+                Ok(About::User(text.to_owned()))
+            }
+            (false, None, None) => Err(JobError::failed(format!(
+                "{text} is no path, node, user or job. Give a path from its top, such as \
+                 app/web/port. For something deleted, write user:{text}, node:{text} or path:{text}"
+            ))),
+            _ => Err(JobError::failed(format!(
+                "{text} is several things: write user:{text}, node:{text} or path:{text}"
+            ))),
+        }
+    }
+
+    /// Whether a live job belongs into the answer. In general a parent job stands for its children.
+    pub fn concerns(&self, job: &Job) -> bool {
+        let record = &job.record;
+        let aim = job.aim();
+        match self {
+            About::Everything => record.part_of().is_none(),
+            About::User(user) => *record.user == **user && record.part_of().is_none(),
+            About::Device(device) => {
+                Seen::read(&canonical::of_sorted(record)).is_about_device(device)
+            }
+            About::Node(node) => {
+                aim.is_some_and(|aim| aim.member == Some(*node))
+                    || aim.is_none() && record.commands.iter().any(|one| one.node == *node)
+            }
+            About::Path(path) => {
+                let reader = Lock::read(path.as_str());
+                job.locks.iter().any(|lock| lock.conflicts(&reader))
+            }
+            About::Job(_) => false,
+        }
+    }
+}
+
+/// A member, or the id of a former one.
+fn node(question: &Question<'_>, name: &str) -> Option<u32> {
+    let named = question.names.iter().find(|(_, own)| *own == name).map(|(node, _)| *node);
+    let has_joined = |node: &u32| {
+        question.names.contains_key(node) || question.state.incarnations.contains_key(node)
+    };
+    named.or_else(|| name.parse().ok().filter(has_joined))
+}
+
+fn path(text: &str) -> Option<Path> {
+    Path::parse(text).ok().filter(|path| !path.is_root())
+}
+
+fn was_a_user(question: &Question<'_>, name: &str) -> Result<bool, JobError> {
+    for job in DELETING_JOBS {
+        let query = RecordQuery { name: Some(job), ..RecordQuery::default() };
+        let changes_it = |seen: &Seen| !of_user::account_changes(seen, name).is_empty();
+        if !question.newest(query, 1, changes_it)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,149 @@
+//! `what_happened` about a path: who gave it its value, and who the one before.
+
+use super::question::{Answer, Question};
+use super::reader::{ChangeQuery, Coverage, Found, RecordQuery};
+use crate::JobError;
+use std::ops::ControlFlow;
+use tiebeam_core::Path;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::rows::shown;
+use tiebeam_proto::timeline::{Seen, answers, in_order, narrow, narrowed, rows};
+
+/// How far back hand edits are looked for if the call gives no `since`: a week.
+const HAND_EDITS_US: i64 = 7 * 86_400_000_000;
+/// Stands before the paths in the text of a hand edit.
+const DIFFERS_AT: &str = "; it differs at ";
+
+/// The changes of a path, newest first.
+struct Changes<'a> {
+    question: &'a Question<'a>,
+    path: Path,
+    /// The last job that changed the path, with its first change there.
+    last: Option<Seen>,
+    /// The job that wrote the value which that change replaced.
+    previous: Option<Seen>,
+    listed: Vec<(u64, Seen)>,
+    /// Changes within the period that are beyond the limit.
+    left_out: u64,
+}
+
+pub(super) fn answer(question: &Question<'_>, path: &Path) -> Result<Answer, JobError> {
+    let mut query = ChangeQuery {
+        path: path.clone(),
+        last_revision: question.state.config.revision_at(path),
+        since: question.since,
+        until: question.until,
+        owner: question.owner(),
+        ..ChangeQuery::default()
+    };
+    let (mut changes, mut coverage) = Changes::read(question, &query)?;
+    // The value may have been written before the period.
+    if question.viewer.sees_all && !changes.has_authors() && query.since.take().is_some() {
+        (changes, coverage) = Changes::read(question, &query)?;
+    }
+    let mut sentences = Vec::new();
+    if question.viewer.sees_all {
+        sentences = changes.sentences(path, coverage)?;
+        sentences.extend(hand_edits(question, path)?);
+    }
+    changes.listed.reverse();
+    let rows = rows(&in_order(changes.listed, 0), &question.names);
+    Ok(Answer {
+        sentences,
+        tally: rows.iter().collect(),
+        rows,
+        left_out: changes.left_out,
+        from: question.since.unwrap_or_default(),
+        coverage,
+    })
+}
+
+impl<'a> Changes<'a> {
+    fn read(
+        question: &'a Question<'a>,
+        query: &ChangeQuery,
+    ) -> Result<(Changes<'a>, Coverage), JobError> {
+        let path = query.path.clone();
+        let mut changes =
+            Changes { question, path, last: None, previous: None, listed: Vec::new(), left_out: 0 };
+        let coverage = question.history.changes(query, &mut |found| changes.take(found))?;
+        Ok((changes, coverage))
+    }
+
+    /// Whether the value and the one before it have their authors. A new value has none before it.
+    fn has_authors(&self) -> bool {
+        let is_new = self.last.as_ref().is_some_and(|last| last.change[0].old.is_none());
+        is_new || self.previous.is_some()
+    }
+
+    fn take(&mut self, found: Found<'_>) -> ControlFlow<()> {
+        let mut seen = Seen::read(found.canonical);
+        seen.change = narrowed(&seen.change, self.path.as_str());
+        let is_later = self.question.until.is_some_and(|until| seen.at() > until);
+        if seen.change.is_empty() || is_later {
+            return ControlFlow::Continue(());
+        }
+        self.note_author(&seen);
+        if Some(seen.at()) < self.question.since {
+            if self.has_authors() {
+                return ControlFlow::Break(());
+            }
+        } else if self.listed.len() < self.question.limit {
+            seen.condense(&self.question.names);
+            self.listed.push((found.index, seen));
+        } else {
+            self.left_out += 1;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn note_author(&mut self, seen: &Seen) {
+        let Some(last) = &self.last else {
+            self.last = Some(Seen { change: seen.change[..1].to_vec(), ..seen.clone() });
+            return;
+        };
+        let quoted = &last.change[0].path;
+        if self.previous.is_none() && seen.change.iter().any(|one| narrow(one, quoted).is_some()) {
+            self.previous = Some(seen.clone());
+        }
+    }
+
+    fn sentences(&self, path: &Path, coverage: Coverage) -> Result<Vec<String>, JobError> {
+        let question = self.question;
+        let Some(last) = &self.last else {
+            return Ok(vec![without_change(question, path, coverage)]);
+        };
+        let config = match last.result.result_revision.filter(|_| question.until.is_some()) {
+            Some(revision) => question.run.world().tree_at(revision)?,
+            None => question.state.config.clone(),
+        };
+        let value = config.value(path).map(|value| shown(&value));
+        let made = Vec::from_iter([last].into_iter().chain(&self.previous));
+        Ok(answers::of_path(path.as_str(), value.as_deref(), &made))
+    }
+}
+
+fn without_change(question: &Question<'_>, path: &Path, coverage: Coverage) -> String {
+    let value = question.state.config.value(path).map(|value| shown(&value));
+    if coverage == Coverage::Whole {
+        return answers::of_path(path.as_str(), value.as_deref(), &[]).concat();
+    }
+    let value = value.as_deref().unwrap_or("nothing");
+    format!("{path} is {value} now. The records that were read do not tell since when.")
+}
+
+fn hand_edits(question: &Question<'_>, path: &Path) -> Result<Vec<String>, JobError> {
+    let since = question.since.unwrap_or(Time(question.to.0 - HAND_EDITS_US));
+    let until = question.until;
+    let query =
+        RecordQuery { since: Some(since), until, events: &["hand_edit"], ..RecordQuery::default() };
+    let is_about_path = |seen: &Seen| {
+        let paths = seen.text.as_deref().and_then(|text| text.split_once(DIFFERS_AT));
+        let paths = paths.into_iter().flat_map(|(_, paths)| paths.split(", "));
+        let mut paths = paths.filter_map(|edited| Path::parse(edited).ok());
+        (since..=until.unwrap_or(Time(i64::MAX))).contains(&seen.at())
+            && paths.any(|edited| edited.covers(path) || path.covers(&edited))
+    };
+    let edits = in_order(question.newest(query, 1, is_about_path)?, 0);
+    Ok(answers::hand_edits(&edits, &question.names))
+}

@@ -1,0 +1,117 @@
+//! What all answers of `what_happened` share: the caller, the period, and the way to the records.
+
+use super::reader::{Coverage, HistoryReader, RecordQuery};
+use crate::{JobError, Run};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::account::Viewer;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::answers::{NO_CHANGE, NOTHING};
+use tiebeam_proto::timeline::{Names, Row, Seen, Tally};
+
+/// The length of the period if the call gives no `since`.
+pub(super) const DEFAULT_US: i64 = 3_600_000_000;
+/// Rows of an answer if the call gives no `limit`.
+const DEFAULT_LIMIT: usize = 200;
+
+/// One call of `what_happened`.
+pub(super) struct Question<'a> {
+    pub run: &'a Run,
+    pub history: &'a dyn HistoryReader,
+    pub state: Arc<State>,
+    pub viewer: Viewer,
+    pub names: Names,
+    /// `since` as the call gave it.
+    pub since: Option<Time>,
+    /// `until` as the call gave it. Without one there is no end: another clock may be ahead.
+    pub until: Option<Time>,
+    /// `until`, or else the present.
+    pub to: Time,
+    pub limit: usize,
+}
+
+/// What a call returns.
+pub(super) struct Answer {
+    pub sentences: Vec<String>,
+    pub rows: Vec<Row>,
+    pub left_out: u64,
+    /// Counts all rows, also those that are left out.
+    pub tally: Tally,
+    pub from: Time,
+    pub coverage: Coverage,
+}
+
+impl<'a> Question<'a> {
+    pub fn new(run: &'a Run, history: &'a dyn HistoryReader) -> Question<'a> {
+        let time = |name: &str| run.text(name).and_then(Time::parse);
+        let now = Time(run.world().now().0 - run.world().clock_error_us());
+        let limit = run.int("limit").and_then(|limit| usize::try_from(limit).ok());
+        Question {
+            run,
+            history,
+            state: run.state(),
+            viewer: run.viewer(),
+            names: node_names(&run.state()),
+            since: time("since"),
+            until: time("until"),
+            to: time("until").unwrap_or(now),
+            limit: limit.unwrap_or(DEFAULT_LIMIT),
+        }
+    }
+
+    /// The beginning of the period.
+    pub fn from(&self) -> Time {
+        self.since.unwrap_or(Time(self.to.0 - DEFAULT_US))
+    }
+
+    /// The caller, if the caller sees only own jobs.
+    pub fn owner(&self) -> Option<Viewer> {
+        (!self.viewer.sees_all).then(|| self.viewer.clone())
+    }
+
+    pub fn sees(&self, seen: &Seen) -> bool {
+        let job = seen.user.as_deref().zip(seen.job.as_deref());
+        self.viewer.sees_all || job.is_some_and(|(user, job)| self.viewer.owns(user, job))
+    }
+
+    /// The newest `count` records of a scan that the caller sees and that fit.
+    pub fn newest(
+        &self,
+        query: RecordQuery,
+        count: usize,
+        fits: impl Fn(&Seen) -> bool,
+    ) -> Result<Vec<(u64, Seen)>, JobError> {
+        let mut records = Vec::new();
+        let words = query.events;
+        self.history.records(&RecordQuery { owner: self.owner(), ..query }, &mut |found| {
+            let seen = Seen::read(found.canonical);
+            // An old index does not know the words of events.
+            let has_word = words.is_empty() || words.iter().any(|word| seen.is(word));
+            if has_word && self.sees(&seen) && fits(&seen) {
+                records.push((found.index, seen));
+            }
+            if records.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        Ok(records)
+    }
+}
+
+impl Answer {
+    /// The counts in a sentence. Only a scan of the whole period gives the all-clear.
+    pub fn counts(&self, has_live_jobs: bool) -> String {
+        let quiet = match self.coverage {
+            Coverage::Whole if !self.tally.is_empty() => NO_CHANGE,
+            Coverage::Whole if has_live_jobs => "No job has ended.",
+            Coverage::Whole => NOTHING,
+            _ => "The records that were read have no job that changed something or failed.",
+        };
+        self.tally.sentence().unwrap_or_else(|| quiet.to_owned())
+    }
+}
+
+fn node_names(state: &State) -> Names {
+    let nodes = state.config.at(&["nodes"]).and_then(|nodes| nodes.as_map());
+    let nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
+    nodes.filter_map(|(id, node)| Some((id.parse().ok()?, node.text("name")?.to_owned()))).collect()
+}

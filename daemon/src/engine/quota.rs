@@ -1,0 +1,53 @@
+//! How much of something each user has used in the present hour. It is in the master's memory only.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+const WINDOW: Duration = Duration::from_secs(3600);
+
+/// Amounts by user.
+#[derive(Default)]
+pub struct Quota(Mutex<Window>);
+
+#[derive(Default)]
+struct Window {
+    began: Option<Instant>,
+    used: HashMap<String, usize>,
+}
+
+impl Quota {
+    /// Adds `amount` to what a user has used, unless the sum would exceed `limit`.
+    pub fn take(&self, user: &str, amount: usize, limit: usize) -> bool {
+        self.take_at(Instant::now(), user, amount, limit)
+    }
+
+    fn take_at(&self, now: Instant, user: &str, amount: usize, limit: usize) -> bool {
+        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if window.began.is_none_or(|began| now - began >= WINDOW) {
+            *window = Window { began: Some(now), used: HashMap::new() };
+        }
+        let used = window.used.entry(user.to_owned()).or_default();
+        let fits = *used + amount <= limit;
+        if fits {
+            *used += amount;
+        }
+        fits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_user_has_the_limit_once_an_hour() {
+        let quota = Quota::default();
+        let now = Instant::now();
+        assert!(quota.take_at(now, "eve", 7, 10));
+        assert!(!quota.take_at(now, "eve", 4, 10));
+        assert!(quota.take_at(now, "eve", 3, 10), "a refusal uses nothing");
+        assert!(quota.take_at(now, "bob", 10, 10));
+        assert!(quota.take_at(now + WINDOW, "eve", 10, 10));
+    }
+}

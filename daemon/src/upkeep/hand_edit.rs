@@ -1,0 +1,63 @@
+//! Finds the paths that somebody changed in the published configuration. Values are left out,
+//! because a person may have typed a secret there.
+
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::path::Path as FilePath;
+use tiebeam_core::Path;
+use tiebeam_core::notice::{NAME_BYTES_MAX, PATHS_MAX};
+use tiebeam_proto::yaml;
+
+/// An edited file is read up to this size. A full configuration has about half of it as YAML.
+const FILE_BYTES_MAX: u64 = 32 << 20;
+
+/// The first paths at which `edited` differs from the published revision that it names. `None` if
+/// that revision is no longer in `folder`, or the edit is no YAML.
+pub fn changed_paths(folder: &FilePath, edited: &FilePath) -> Option<Vec<String>> {
+    let read = |file: &FilePath| {
+        let fits = std::fs::metadata(file).ok()?.len() <= FILE_BYTES_MAX;
+        std::fs::read_to_string(file).ok().filter(|_| fits)
+    };
+    let text = read(edited)?;
+    let revision: u64 =
+        text.lines().find_map(|line| line.strip_prefix("# revision: "))?.parse().ok()?;
+    let published = read(&folder.join(format!("cluster-{revision}.yaml")))?;
+    let value = |text: &str| yaml::read(text).ok()??.to_value().ok();
+    let mut paths = Vec::new();
+    collect(&Path::root(), value(&published).as_ref(), Some(&value(&text)?), &mut paths);
+    Some(paths)
+}
+
+fn collect(at: &Path, old: Option<&Value>, new: Option<&Value>, paths: &mut Vec<String>) {
+    if old == new || paths.len() == PATHS_MAX {
+        return;
+    }
+    let (Some(Value::Object(old)), Some(Value::Object(new))) = (old, new) else {
+        let text = at.as_str();
+        if !text.is_empty() && text.len() <= NAME_BYTES_MAX && !text.contains(char::is_control) {
+            paths.push(text.to_owned());
+        }
+        return;
+    };
+    for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+        collect(&at.child(name), old.get(name), new.get(name), paths);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeamd_store::durable::scratch::Folder;
+
+    #[test]
+    fn changed_added_and_removed_paths_are_named() {
+        let folder = Folder::new();
+        let edited = folder.path().join("edited-1.yaml");
+        let published = "# revision: 4\napp:\n  a: 1\n  b: 2\n  same: 3\n";
+        std::fs::write(folder.path().join("cluster-4.yaml"), published).unwrap();
+        std::fs::write(&edited, "# revision: 4\napp:\n  a: 5\n  c: 2\n  same: 3\n").unwrap();
+        assert_eq!(changed_paths(folder.path(), &edited).unwrap(), ["app/a", "app/b", "app/c"]);
+        std::fs::write(&edited, "# revision: 4\napp: [\n").unwrap();
+        assert_eq!(changed_paths(folder.path(), &edited), None);
+    }
+}

@@ -1,0 +1,116 @@
+//! Counts of rows by their kind. A period can have far more rows than an answer lists.
+
+use super::rows::{Row, RowKind};
+use std::collections::BTreeMap;
+
+/// Pairs of user and source whose failed logins an answer names.
+const NAMED: usize = 3;
+/// Pairs of user and source that are counted apart.
+const SOURCES_MAX: usize = 1000;
+
+/// How much of each kind there was.
+#[derive(Clone, Debug, Default)]
+pub struct Tally {
+    has_rows: bool,
+    changes: u64,
+    acts: u64,
+    failed: u64,
+    refused: u64,
+    logins: u64,
+    suppressed: u64,
+    failed_logins: u64,
+    failed_logins_by_source: BTreeMap<(String, String), u64>,
+}
+
+/// A count with its noun.
+pub(super) fn many(count: u64, one: &str, more: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { more })
+}
+
+impl Tally {
+    /// Counts a row.
+    pub fn add(&mut self, row: &Row) {
+        self.add_read(row);
+        match row.kind {
+            RowKind::Change => self.changes += row.count,
+            RowKind::Act => self.acts += row.count,
+            RowKind::Failed => self.failed += row.count,
+            RowKind::Access | RowKind::Event => {}
+        }
+        match row.what.as_str() {
+            "login" => self.logins += row.count,
+            "suppressed" => self.suppressed += row.count,
+            "login_failed" => {
+                self.failed_logins += row.count;
+                let key = (row.who.clone(), row.text.clone());
+                let sources = &mut self.failed_logins_by_source;
+                if sources.len() < SOURCES_MAX || sources.contains_key(&key) {
+                    *sources.entry(key).or_default() += row.count;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Counts the row of a read. A read that fails has only found nothing.
+    pub fn add_read(&mut self, row: &Row) {
+        self.has_rows = true;
+        if row.what == "denied" || row.text.starts_with("declined") {
+            self.refused += row.count;
+        }
+    }
+
+    /// Whether no row was counted.
+    pub fn is_empty(&self) -> bool {
+        !self.has_rows
+    }
+
+    /// The counts in a sentence; `None` if no job changed anything and nothing failed.
+    pub fn sentence(&self) -> Option<String> {
+        let counts = [
+            (self.failed, "job failed", "jobs failed"),
+            (self.changes, "change", "changes"),
+            (self.acts, "act on nodes", "acts on nodes"),
+        ];
+        let counts = counts.into_iter().filter(|(count, ..)| *count > 0);
+        let mut parts: Vec<String> =
+            counts.map(|(count, one, more)| many(count, one, more)).collect();
+        parts.extend(self.failed_logins());
+        if self.suppressed > 0 {
+            parts.push(format!("{} attempts from too many sources to name", self.suppressed));
+        }
+        (!parts.is_empty()).then(|| format!("{}.", parts.join(", ")))
+    }
+
+    /// The counts of one user's rows in a sentence.
+    pub fn sentence_about(&self, user: &str) -> String {
+        format!(
+            "{user}: {}, {}, {} refused, {}, {}.",
+            many(self.changes, "change", "changes"),
+            many(self.acts, "act on nodes", "acts on nodes"),
+            self.refused,
+            many(self.logins, "login", "logins"),
+            many(self.failed_logins, "failed login", "failed logins"),
+        )
+    }
+
+    fn failed_logins(&self) -> Vec<String> {
+        let mut failures: Vec<_> = self.failed_logins_by_source.iter().collect();
+        failures.sort_by_key(|((user, _), count)| (user != "root", std::cmp::Reverse(**count)));
+        failures.truncate(NAMED);
+        let rest = self.failed_logins - failures.iter().map(|(_, count)| **count).sum::<u64>();
+        let named = failures.iter().map(|((who, source), count)| {
+            format!("{} as {who} from {source}", many(**count, "failed login", "failed logins"))
+        });
+        let rest = (rest > 0).then(|| many(rest, "other failed login", "other failed logins"));
+        named.chain(rest).collect()
+    }
+}
+
+impl<'a> FromIterator<&'a Row> for Tally {
+    fn from_iter<Rows: IntoIterator<Item = &'a Row>>(rows: Rows) -> Tally {
+        let mut tally = Tally::default();
+        rows.into_iter().for_each(|row| tally.add(row));
+        tally
+    }
+}
