@@ -194,7 +194,7 @@ def check_batch(cluster, admin, limit, method, *params):
     check(cluster, limit, next(iter(refusals), None), "too_busy", None, wording)
     assert {refusal.code for refusal in refusals} == {"too_busy"}
     assert attempt(admin.call, method, *params) is None
-    return replies[0]["result"]
+    return next(reply["result"] for reply in replies if "result" in reply)
 
 
 def test_a_batch_gets_large_records_only_up_to_the_limit(make_cluster):
