@@ -4,7 +4,7 @@ use crate::address::Address;
 use crate::call::{Caller, Credentials, Patience};
 use crate::client::Client;
 use crate::error::Error;
-use crate::roster::Roster;
+use crate::members::Roster;
 use crate::secret::Secret;
 use crate::tls::{self, ClientCertificate};
 use crate::transport::Transport;

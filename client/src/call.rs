@@ -8,7 +8,7 @@
 use crate::address::Address;
 use crate::clock::ServerClock;
 use crate::error::Error;
-use crate::roster::Roster;
+use crate::members::Roster;
 use crate::secret::Secret;
 use crate::transport::{Answer, Failure, Request, Transport};
 use base64::Engine;

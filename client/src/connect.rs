@@ -4,7 +4,7 @@
 //! which keeps connections.
 
 use crate::error::Source;
-use crate::names::Names;
+use crate::resolver::Names;
 use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};

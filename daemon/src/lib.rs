@@ -3,11 +3,12 @@
 //! `docs/architecture.md` beside this crate is the map: one request, file by file.
 
 pub mod auth;
+pub mod background;
 pub mod cluster;
+pub mod controllers;
 pub mod engine;
-pub mod home;
+pub mod local;
 pub mod pipeline;
 pub mod program;
 pub mod service;
 pub mod state;
-pub mod upkeep;

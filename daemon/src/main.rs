@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tiebeam_proto::report;
-use tiebeamd::home::restart;
-use tiebeamd::home::secret::Secret;
+use tiebeamd::local::restart;
+use tiebeamd::local::secret::Secret;
 use tiebeamd::program::error::NodeError;
 use tiebeamd::program::init::Init;
-use tiebeamd::program::join::enter::{self, Join};
-use tiebeamd::program::new_node::NewNode;
+use tiebeamd::program::join::enroll::{self, Join};
+use tiebeamd::program::node_args::NewNode;
 use tiebeamd::program::{dev, init, offline, run};
 
 /// Under load a third of the daemon's time was the system's allocator; this one halves that.
@@ -176,7 +176,7 @@ fn give_memory_back() {
 }
 
 fn make(asked: &Init) -> ExitCode {
-    if let Err(error) = tiebeamd::home::hygiene::harden() {
+    if let Err(error) = tiebeamd::local::hardening::harden() {
         return failed(&error);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -200,7 +200,7 @@ fn make(asked: &Init) -> ExitCode {
 }
 
 fn enter(given: JoinArguments) -> ExitCode {
-    if let Err(error) = tiebeamd::home::hygiene::harden() {
+    if let Err(error) = tiebeamd::local::hardening::harden() {
         return failed(&error);
     }
     let token = match token(given.token, given.token_file) {
@@ -210,7 +210,7 @@ fn enter(given: JoinArguments) -> ExitCode {
     let NewNode { data, node_id, name, listen, advertise } = given.node;
     let asked = Join { data, node_id, name, listen, advertise, master: given.master, token };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map(|runtime| runtime.block_on(enter::join(&asked))) {
+    match runtime.map(|runtime| runtime.block_on(enroll::join(&asked))) {
         Ok(Ok(joined)) => {
             println!("node {} is a member of cluster {}", joined.node_id, joined.cluster);
             tell_next(&asked.data);

@@ -7,8 +7,8 @@
 //! bits, another program's tags, a key that stands twice, a second document. Text that is JSON is
 //! read as JSON, where `1e5` is a number. It works on input from outside and never panics.
 
+mod hints;
 mod json;
-mod likely;
 mod plain;
 mod read;
 mod strings;

@@ -74,9 +74,9 @@ fn dev_brings_three_nodes_up_and_starts_them_again() {
     assert_eq!(ended.code, 137, "{}{}", ended.out, ended.err);
     assert!(ended.err.contains("runs already"), "{}", ended.err);
     // Clients need a certificate from now on, and `dev` has none.
-    let wish =
+    let request =
         r#"["general_settings", {"params": {"changes": {"ssl": {"cert_verify": "required"}}}}]"#;
-    assert_eq!(dev(&ask.replace(r#"["cluster_info"]"#, wish)).code, 0);
+    assert_eq!(dev(&ask.replace(r#"["cluster_info"]"#, request)).code, 0);
     let ended = dev("true");
     assert_eq!(ended.code, 0, "{}", ended.err);
     std::fs::remove_dir_all(&folder).expect("the test's own folder");

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tiebeam_testkit::{StopOnDrop, eventually};
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::failover::equal;
+use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
 use tiebeam_tests::{Ended, Options, TestNode, run};
 
@@ -69,7 +69,7 @@ fn a_quorum_that_is_lost_for_good_is_left_behind() {
     let mut cluster = TestCluster::start(3, &Options::default());
     let seen: Vec<(u64, u64)> = (0..20).map(|n| (set_in(&cluster, "app/n", n), n)).collect();
     // A change does not wait long for a member that lags, and the survivor may be one.
-    equal::same_index(&cluster.nodes).expect("they come to the same index");
+    consistency::same_index(&cluster.nodes).expect("they come to the same index");
     cluster.nodes.iter_mut().for_each(TestNode::kill9);
     let index = common_index(&cluster.nodes);
     let digests: Vec<String> =

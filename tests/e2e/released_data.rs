@@ -21,11 +21,11 @@ use tiebeam_core::state::FEATURE_LEVEL;
 use tiebeam_proto::chain;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::failover::equal;
+use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
 use tiebeam_tests::{Options, TestNode, run};
-use tiebeamd::home::identity::Identity;
-use tiebeamd::program::kept::Kept;
+use tiebeamd::local::identity::Identity;
+use tiebeamd::program::offline_state::OfflineState;
 
 /// State is compared at every so many entries.
 const EVERY: usize = 10;
@@ -36,7 +36,7 @@ const PROJECTIONS: [&str; 5] = ["index", "jobs", "config", "tiebeam.sock", "rese
 
 /// State at every tenth index that the folder reaches, and at the last one.
 fn states(data: &Path) -> Value {
-    let kept = Kept::read(data).expect("snapshots and log");
+    let kept = OfflineState::read(data).expect("snapshots and log");
     let own = Identity::read(data).expect("an identity").raft_id();
     let last = kept.newest_committed(own).expect("a State").state.applied;
     let indices = (1..last).step_by(EVERY).chain([last]);
@@ -120,9 +120,9 @@ fn released_data_opens_and_says_from_where_on_links_are_computed() {
     });
     assert_eq!(cluster.output("config_get", json!({"path": "app/late/n"})), 14);
     let (ever, step) = (json!({"since": "2020-01-01T00:00:00Z"}), ["cluster", "feature_level"]);
-    let story = told(&cluster, ever.clone(), &[&step]);
-    story.has(&[&["admin", "user_create", "alice"], &["admin", "user_delete", "alice"], &step]);
-    let first = &story.once(&step)["record"];
+    let answer = told(&cluster, ever.clone(), &[&step]);
+    answer.has(&[&["admin", "user_create", "alice"], &["admin", "user_delete", "alice"], &step]);
+    let first = &answer.once(&step)["record"];
     let report = cluster.output("history_verify", json!({}));
     assert_eq!((&report["ok"], &report["computed_from"]), (&json!(true), first), "{report}");
     for node in &cluster.nodes {
@@ -134,7 +134,7 @@ fn released_data_opens_and_says_from_where_on_links_are_computed() {
     }
     println!("links are computed from record {first} on");
 
-    let worked = story.once(&["admin", "command_run", "both"])["job"].as_str().expect("an id");
+    let worked = answer.once(&["admin", "command_run", "both"])["job"].as_str().expect("an id");
     let failed =
         cluster.exec("command_run", json!({"argv": ["/bin/echo", "both"], "nodes": "all"}));
     let about = || happened(&cluster, json!({"about": id_of(&failed)}));
@@ -206,7 +206,7 @@ fn record_a_data_folder() {
     live(&cluster);
     cluster.grow(&options);
     live_on(&cluster);
-    equal::same_index(&cluster.nodes).expect("they come to the same index");
+    consistency::same_index(&cluster.nodes).expect("they come to the same index");
     let mut of_nodes = serde_json::Map::new();
     for (node, name) in cluster.nodes.iter_mut().zip(["n11", "n12"]) {
         assert_eq!(node.terminate(), 0);

@@ -7,7 +7,7 @@ use tiebeam_tests::{TestNode, crash, may_sleep, tiebeamd_program};
 #[test]
 fn a_panic_in_the_scheduler_ends_the_daemon_and_the_job_runs_after_the_restart() {
     let hint = "tiebeamd has no crash points: build it with `tests/run build`";
-    assert!(crash::subject::has_crash_points(&tiebeamd_program()), "{hint}");
+    assert!(crash::daemon::has_crash_points(&tiebeamd_program()), "{hint}");
     let mut node = TestNode::init(may_sleep());
     node.surround("TIEBEAM_CRASH_AT", "scheduler.run");
     node.surround("TIEBEAM_CRASH_BY", "panic");

@@ -55,14 +55,14 @@ fn play(seed: u64, plant: Option<Plant>) -> Result<Counts, String> {
     let sim = Sim::new(setup::state(), seed, plant);
     sim.run(callers::work(sim.clone()));
     let ledger = std::mem::take(&mut sim.site().ledger);
-    ledger.close().map_err(|story| format!("{story}\nTIEBEAM_ACTS_SEED={seed} repeats this"))
+    ledger.close().map_err(|trace| format!("{trace}\nTIEBEAM_ACTS_SEED={seed} repeats this"))
 }
 
 fn play_until(is_enough: impl Fn(u64) -> bool) {
     let first = std::env::var("TIEBEAM_ACTS_SEED").map_or(0, |seed| seed.parse().unwrap());
     let mut all = Counts::new();
     for seed in first.. {
-        for (what, count) in play(seed, None).unwrap_or_else(|story| panic!("{story}")) {
+        for (what, count) in play(seed, None).unwrap_or_else(|trace| panic!("{trace}")) {
             *all.entry(what).or_default() += count;
         }
         if is_enough(all["act"]) {
@@ -96,7 +96,7 @@ fn planted_faults_are_found() {
         (Plant::NoUndrain, "leaves its drain"),
     ] {
         let mut stories = (0..1000).filter_map(|seed| play(seed, Some(plant)).err());
-        assert!(stories.any(|story| story.contains(found)), "{plant:?} is not found");
+        assert!(stories.any(|trace| trace.contains(found)), "{plant:?} is not found");
     }
 }
 

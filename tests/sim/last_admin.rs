@@ -11,11 +11,12 @@ use std::sync::Arc;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::fixture;
 use tiebeam_core::proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
-use tiebeam_core::{Answer, Path, State, Tree, admit, schema};
+use tiebeam_core::{ApplyResult, Path, State, Tree, admit, schema};
 use tiebeam_jobs::world::{
-    CertificateOffer, CheckedCertificate, DebugFound, DebugWish, DerivedSecret, Part, SealedSecret,
+    CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
+    SealedSecret,
 };
-use tiebeam_jobs::{CommandWish, JobError, Run, World};
+use tiebeam_jobs::{CommandRequest, JobError, Run, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord, Mode, Stages};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -64,7 +65,7 @@ impl World for Nowhere {
     fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
         unasked()
     }
-    fn worked_before(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
+    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
         unasked()
     }
     fn node_facts(&self, _: u32) -> Value {
@@ -82,7 +83,7 @@ impl World for Nowhere {
     fn wait_published(&self, _: u32, _: u64, _: u64) -> Later<bool> {
         Box::pin(std::future::ready(false))
     }
-    fn check_certificate(&self, _: &CertificateOffer) -> Result<CheckedCertificate, JobError> {
+    fn check_certificate(&self, _: &CertificateInput) -> Result<CheckedCertificate, JobError> {
         unasked()
     }
     fn certificates(&self) -> Value {
@@ -91,7 +92,7 @@ impl World for Nowhere {
     fn verify_history(&self) -> Later<Result<Value, JobError>> {
         Box::pin(std::future::ready(unasked()))
     }
-    fn command(&self, _: CommandWish) -> Later<Result<CommandRecord, JobError>> {
+    fn command(&self, _: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
         Box::pin(std::future::ready(unasked()))
     }
     fn recorded(&self, _: &str) -> Option<Value> {
@@ -100,28 +101,28 @@ impl World for Nowhere {
     fn record(&self, _: &str, _: Value) -> Later<Result<Value, JobError>> {
         Box::pin(std::future::ready(unasked()))
     }
-    fn part(&self, _: Part) -> Later<Result<Arc<JobRecord>, JobError>> {
+    fn run_child(&self, _: ChildJob) -> Later<Result<Arc<JobRecord>, JobError>> {
         Box::pin(std::future::ready(unasked()))
     }
     fn ca_fingerprint(&self) -> Result<String, JobError> {
         unasked()
     }
-    fn newest(&self) -> Arc<State> {
+    fn latest_state(&self) -> Arc<State> {
         Arc::default()
     }
     fn caught_up(&self, _: u32) -> bool {
         false
     }
-    fn pause(&self, _: u64) -> Later<()> {
+    fn sleep(&self, _: u64) -> Later<()> {
         Box::pin(std::future::ready(()))
     }
     fn submitted_to(&self) -> u32 {
         11
     }
-    fn hand_over(&self, _: &[u32]) -> Later<Result<(), JobError>> {
+    fn transfer_leadership(&self, _: &[u32]) -> Later<Result<(), JobError>> {
         Box::pin(std::future::ready(unasked()))
     }
-    fn collect_debug(&self, _: DebugWish) -> Later<Result<DebugFound, JobError>> {
+    fn collect_debug(&self, _: DebugRequest) -> Later<Result<DebugArchive, JobError>> {
         Box::pin(std::future::ready(unasked()))
     }
     fn progress(&self, _: u8, _: &str) {}
@@ -183,8 +184,8 @@ fn apply(state: &mut State, seen: &State, ask: &Ask, planned: &(Params, Plan)) -
     let body = Body::RunOnce(Box::new(RunOnce { submission, plan: plan.clone(), times }));
     let header = Header { wall: Time::default(), elapsed_us: 1, proposer: 11 };
     let (answer, _) = state.apply(state.applied + 1, 2, Some(&Proposal { header, body }));
-    assert!(matches!(answer, Answer::Job { .. } | Answer::Stale), "{answer:?}");
-    matches!(answer, Answer::Stale)
+    assert!(matches!(answer, ApplyResult::Job { .. } | ApplyResult::Stale), "{answer:?}");
+    matches!(answer, ApplyResult::Stale)
 }
 
 /// Two administrators: `admin`, and `second`.

@@ -3,61 +3,23 @@
 //! A command is a file of its own: what it takes (clap's derive, whose texts are the manual), what
 //! it asks the cluster, and how it renders the replies. Asking and rendering are separate
 //! functions, so that rendering is tested against golden files without a network. Everything a
-//! command prints on standard output goes through [`screen::Screen`], which neutralises control
-//! characters on a terminal. [`table::COMMANDS`] is the one list of commands.
+//! command prints on standard output goes through [`Screen`], which neutralises control
+//! characters on a terminal. [`commands::COMMANDS`] is the one list of commands.
 
 // Doc comments of commands are their help text: brackets there are brackets, not links.
 #![allow(rustdoc::broken_intra_doc_links)]
 
-pub mod argv;
-pub mod cancel;
-pub mod changes;
-pub mod coerce;
-pub mod completion;
-pub mod config;
-pub mod console;
-pub mod devices;
-mod devices_import;
-pub mod exec;
-pub mod exit;
-pub mod facts;
-pub mod failure;
-pub mod file;
-pub mod files;
-pub mod follow;
-pub mod help;
-pub mod history;
-pub mod interrupt;
-pub mod invocation;
-pub mod jobs;
-pub mod listing;
-pub mod login;
-pub mod manual;
-pub mod members;
-pub mod options;
-pub mod outcome;
-pub mod parts;
-pub mod progress;
-pub mod prompt;
-pub mod result;
-pub mod screen;
+pub mod args;
+pub mod commands;
+pub mod output;
 pub mod session;
-pub mod show;
-pub mod start;
-pub mod status;
-pub mod table;
-pub mod target;
-pub mod times;
-pub mod verify;
-pub mod wait;
-pub mod what_happened;
-pub mod whoami;
-pub mod words;
 
+use args::{argv, options};
 use clap::error::{ContextKind, ContextValue};
-use exit::Exit;
-use failure::Failure;
-use screen::Screen;
+use output::exit::Exit;
+use output::failure::Failure;
+use output::screen::{Screen, print_stderr};
+use output::{listing, progress};
 use session::Session;
 use std::process::ExitCode;
 use tiebeam_proto::nearest::nearest;
@@ -66,7 +28,7 @@ use tiebeam_proto::nearest::nearest;
 pub fn main() -> ExitCode {
     // Two providers in one process would make rustls panic; whoever was first is fine.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let root = table::root();
+    let root = commands::root();
     let arguments = match argv::normalise(std::env::args_os(), &root) {
         Ok(arguments) => arguments,
         Err(failure) => return report(&failure, false),
@@ -88,7 +50,7 @@ pub fn main() -> ExitCode {
         return report(&Failure::usage("--output is for exec, result and follow"), false);
     }
     let mut session = Session::new(options, Screen::of_stdout(json));
-    match table::run(&matches, &mut session) {
+    match commands::run(&matches, &mut session) {
         Ok(exit) => {
             session.remember_members();
             exit.into()
@@ -109,13 +71,13 @@ fn suggest_job(error: &clap::Error) {
     let mut session = Session::new(options, Screen::of_stderr(false));
     let jobs = session.client().ok().and_then(|client| client.job_list().ok()).unwrap_or_default();
     if let Some(job) = nearest(word, jobs.iter().map(String::as_str)) {
-        session::tell(&format!("\nThere is a job of that name: `tiebeam {job}`\n"));
+        print_stderr(&format!("\nThere is a job of that name: `tiebeam {job}`\n"));
     }
 }
 
 fn report(failure: &Failure, json: bool) -> ExitCode {
     if !failure.is_broken_pipe() {
-        session::tell(&failure.render(&Screen::of_stderr(json)));
+        print_stderr(&failure.render(&Screen::of_stderr(json)));
     }
     failure.exit().into()
 }

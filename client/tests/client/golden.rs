@@ -4,23 +4,25 @@ use crate::replies;
 use clap_complete::Shell;
 use serde_json::{Value, json};
 use std::path::PathBuf;
-use tiebeam::cli::screen::Screen;
-use tiebeam::cli::{
-    cancel, changes, completion, config, devices, facts, file, follow, help, history, jobs, login,
-    outcome, show, start, status, table, verify, wait, what_happened,
+use tiebeam::cli::commands;
+use tiebeam::cli::commands::{
+    cancel, completion, config, devices, file, follow, help, history, job_result, jobs, login,
+    show, start, status, verify, wait, what_happened,
 };
+use tiebeam::cli::output::screen::Screen;
+use tiebeam::cli::output::{diff, job_status};
 use tiebeam::{Cancelled, Error, ErrorCode, RpcError};
 
 type Rendering = fn(&Screen) -> String;
 
 /// Output, and behind a rule what goes to standard error.
 fn both(result: &tiebeam::ResultObject, screen: &Screen) -> String {
-    let notes = outcome::notes(result, &Screen { json: false, ..*screen });
-    format!("{}-- standard error --\n{notes}", outcome::output(result, screen))
+    let notes = job_result::notes(result, &Screen { json: false, ..*screen });
+    format!("{}-- standard error --\n{notes}", job_result::output(result, screen))
 }
 
 fn followed(screen: &Screen) -> String {
-    let facts = facts::new_facts(&Value::Null, &replies::record());
+    let facts = job_status::new_facts(&Value::Null, &replies::record());
     let mut text: String = facts.iter().map(|fact| fact.render("11.42", screen)).collect();
     text.push_str("-- events --\n");
     for event in replies::events() {
@@ -33,7 +35,7 @@ fn failure(screen: &Screen) -> String {
     let error = RpcError::new(ErrorCode::InvalidParameter, "`grp` \u{1b}[1m is unknown")
         .field("grp")
         .hint("did you mean `group`?");
-    tiebeam::cli::failure::Failure::Call(Error::Rpc(error)).render(screen)
+    tiebeam::cli::output::failure::Failure::Call(Error::Rpc(error)).render(screen)
 }
 
 const GOLDEN: &[(&str, Rendering)] = &[
@@ -70,10 +72,10 @@ const GOLDEN: &[(&str, Rendering)] = &[
     }),
     ("config-rollback", |s| config::set::render(&replies::planned_result(), s)),
     ("config-undo", |s| config::set::render(&replies::planned_result(), s)),
-    ("config-import", |s| changes::render(&json!([]), s)),
-    ("config-edit", |s| changes::render(&json!([]), s)),
-    ("config-delete", |s| changes::render(&replies::record()["change"], s)),
-    ("config-diff", |s| changes::render(&replies::record()["change"], s)),
+    ("config-import", |s| diff::render(&json!([]), s)),
+    ("config-edit", |s| diff::render(&json!([]), s)),
+    ("config-delete", |s| diff::render(&replies::record()["change"], s)),
+    ("config-diff", |s| diff::render(&replies::record()["change"], s)),
     ("config-log", |s| config::log::render(&replies::log(), s)),
     ("config-blame", |s| config::blame::render(&replies::blame(), s)),
     ("status", |s| {
@@ -91,7 +93,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("console", |s| s.value(&json!("https://n11:20003/console/#code=abc"))),
     ("whoami", |s| s.value(&json!({"user": "alice", "groups": ["exausers"]}))),
     ("devices", |s| devices::render(&replies::devices(), true, s)),
-    ("what-happened", |s| what_happened::render(&replies::story(), s)),
+    ("what-happened", |s| what_happened::render(&replies::report(), s)),
     ("verify", |s| verify::render(&replies::folder_report(), s)),
     // The scripts do not depend on the screen; our own parts of them are what can break.
     ("completion", |s| s.text(completion::own_part(Shell::Bash)).into_owned()),
@@ -121,7 +123,7 @@ fn output_is_as_in_the_golden_files() {
 
 #[test]
 fn every_command_has_golden_files_and_every_file_a_command() {
-    let root = table::root();
+    let root = commands::root();
     let mut expected = Vec::new();
     for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
         match command.get_name() {

@@ -167,7 +167,7 @@ pub fn summary() -> Value {
            "reason": "new operator, ticket 4711"})
 }
 
-pub fn story() -> Value {
+pub fn report() -> Value {
     json!({
         "answers": [
             "n11 stopped at 2026-11-20T04:12:07.000000Z: its disk failed. It was the master; \

@@ -5,7 +5,7 @@
 //! revision that wrote its user id, which no job changes afterwards.
 
 use crate::job::{Job, parse_job_id};
-use crate::state::{Denied, Rule, State};
+use crate::state::{AccessRule, Denied, State};
 use crate::tree::Tree;
 use std::sync::Arc;
 
@@ -69,11 +69,11 @@ impl AccountChanges {
 
 impl State {
     /// Checks the rights of a live job's user again.
-    pub fn may_go_on<'a>(&self, job: &'a Job) -> Result<Rule<'a>, Denied> {
+    pub fn may_go_on<'a>(&self, job: &'a Job) -> Result<AccessRule<'a>, Denied> {
         if job.is_account_deleted {
             return Err(Denied::NoSuchUser(job.record.user.to_string()));
         }
-        self.may(&job.record.user, &job.needs)
+        self.authorize(&job.record.user, &job.needs)
     }
 
     /// Notes where the jobs of new accounts begin, and marks the live jobs of ended ones.
@@ -108,7 +108,7 @@ mod tests {
 
     fn write(state: &mut State, writes: &[Write]) {
         let tried = state.try_writes(writes).unwrap();
-        state.keep(&tried);
+        state.commit_writes(&tried);
     }
 
     fn kim(id: i64) -> Write {

@@ -24,11 +24,11 @@ pub const ADVICE_KEY: &str = "advice";
 
 /// What admission found out about a call on devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scope {
+pub struct DeviceScope {
     /// The caller's permits that cover the call.
     pub permits: Vec<u64>,
     /// What the job does itself; `None` if it only looks, or leaves the acts to its parts.
-    pub aim: Option<Aim>,
+    pub aim: Option<ActTarget>,
     /// The permit of which an earlier part of the same whole has used this device's use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paid: Option<u64>,
@@ -36,7 +36,7 @@ pub struct Scope {
 
 /// One act on one device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Aim {
+pub struct ActTarget {
     /// The device's own name.
     pub device: String,
     /// `reboot`, `off`, the name of a program.
@@ -49,7 +49,7 @@ pub struct Aim {
 
 /// How a command of an act differs from other commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct RequestPolicy {
     /// Nothing stops the command once it has begun, and after its time it sends nothing.
     pub expires: bool,
     /// The command goes to the device itself. The first such command uses a permit.
@@ -58,9 +58,9 @@ pub struct Terms {
     pub restores: bool,
 }
 
-impl Terms {
+impl RequestPolicy {
     pub(crate) fn are_usual(&self) -> bool {
-        *self == Terms::default()
+        *self == RequestPolicy::default()
     }
 }
 
@@ -72,7 +72,7 @@ pub struct PastAct {
     /// The job's user.
     pub user: Arc<str>,
     /// What was done.
-    pub aim: Aim,
+    pub aim: ActTarget,
     /// How the job ended.
     pub outcome: Outcome,
     /// Cluster time of the end.
@@ -110,7 +110,7 @@ impl Command {
 
 impl Job {
     /// The act that this job does itself.
-    pub fn aim(&self) -> Option<&Aim> {
+    pub fn aim(&self) -> Option<&ActTarget> {
         self.needs.scope.as_ref()?.aim.as_ref()
     }
 
@@ -120,7 +120,7 @@ impl Job {
     }
 
     /// The key of this job among the parts of `whole`, if it is one of them.
-    pub fn part_key(&self, whole: &Job) -> Option<&str> {
+    pub fn child_key(&self, whole: &Job) -> Option<&str> {
         self.record.part_of().filter(|(id, _)| **id == *whole.record.job).map(|(_, key)| key)
     }
 }
@@ -143,7 +143,7 @@ impl State {
     }
 
     /// The parts of a job that wait or run.
-    pub fn live_parts(&self, whole: &str) -> impl Iterator<Item = &Arc<Job>> {
+    pub fn live_children(&self, whole: &str) -> impl Iterator<Item = &Arc<Job>> {
         let live = self.running.iter().chain(&self.waiting).map(|job| &self.jobs[job]);
         live.filter(move |job| job.record.part_of().is_some_and(|(id, _)| id == whole))
     }
@@ -157,7 +157,7 @@ impl State {
     }
 
     /// The part of a job with this key, if that part is live.
-    pub fn live_part(&self, whole: &Job, key: &str) -> Option<&Arc<Job>> {
-        self.jobs.values().find(|job| job.part_key(whole) == Some(key))
+    pub fn live_child(&self, whole: &Job, key: &str) -> Option<&Arc<Job>> {
+        self.jobs.values().find(|job| job.child_key(whole) == Some(key))
     }
 }

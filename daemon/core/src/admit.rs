@@ -3,7 +3,7 @@
 //! Checked once, at submission. Every refusal names the field and the way out; no value of a
 //! parameter is ever repeated in it, because it may be a secret in the wrong place.
 
-use crate::declaration::{Declaration, Param, Params, Type};
+use crate::declaration::{Declaration, Param, ParamType, Params};
 use crate::path::{Path, UNREADABLE, is_readable};
 use crate::schema::is_name;
 use serde_json::{Map, Value, json};
@@ -220,7 +220,7 @@ pub fn check_params(
         let Some(param) = declaration.param(name) else {
             return Err(unknown_param(declaration, name));
         };
-        if value.is_null() && param.kind != Type::Object {
+        if value.is_null() && param.kind != ParamType::Object {
             continue;
         }
         // No request is nested deeper, but for JSON in the text of such a name.
@@ -301,51 +301,53 @@ fn check_value(param: &Param, value: &Value) -> Result<Value, RpcError> {
     };
     let text = value.as_str();
     match param.kind {
-        Type::Line if text.is_none_or(|t| t.chars().any(char::is_control)) => {
+        ParamType::Line if text.is_none_or(|t| t.chars().any(char::is_control)) => {
             wrong("a text of one line without control characters")
         }
-        Type::Text if text.is_none_or(|t| t.chars().any(is_bad_in_text)) => {
+        ParamType::Text if text.is_none_or(|t| t.chars().any(is_bad_in_text)) => {
             wrong("a text without control characters other than tabs and line ends")
         }
-        Type::Name if !text.is_some_and(is_name) => wrong("a name: ^[a-z_][a-z0-9_-]{0,31}$"),
-        Type::Path => match text.map(Path::parse) {
+        ParamType::Name if !text.is_some_and(is_name) => wrong("a name: ^[a-z_][a-z0-9_-]{0,31}$"),
+        ParamType::Path => match text.map(Path::parse) {
             Some(Ok(path)) => Ok(Value::String(path.as_str().to_owned())),
             Some(Err(why)) => {
                 Err(invalid(param.name, format!("`{}`: {why}", param.name)).hint(hint()))
             }
             None => wrong("a path such as app/web/port"),
         },
-        Type::JobId if text.is_none_or(|t| crate::job::parse_job_id(t).is_none()) => {
+        ParamType::JobId if text.is_none_or(|t| crate::job::parse_job_id(t).is_none()) => {
             wrong("a job id such as \"11.89\"")
         }
-        Type::Int => match value.as_i64().or_else(|| text.and_then(|t| t.parse().ok())) {
+        ParamType::Int => match value.as_i64().or_else(|| text.and_then(|t| t.parse().ok())) {
             Some(number) => Ok(Value::from(number)),
             None => wrong("an integer"),
         },
-        Type::IntOrLine => match (value.as_i64(), text) {
+        ParamType::IntOrLine => match (value.as_i64(), text) {
             (Some(number), _) => Ok(Value::from(number.to_string())),
             (None, Some(text)) if !text.chars().any(char::is_control) => Ok(Value::from(text)),
             _ => wrong("an integer or a text of one line"),
         },
-        Type::Float if !value.is_number() => wrong("a number"),
-        Type::Bool if !value.is_boolean() => wrong("true or false"),
-        Type::List if !value.is_array() => wrong("a list"),
-        Type::Lines => {
+        ParamType::Float if !value.is_number() => wrong("a number"),
+        ParamType::Bool if !value.is_boolean() => wrong("true or false"),
+        ParamType::List if !value.is_array() => wrong("a list"),
+        ParamType::Lines => {
             let lines = lines(value, char::is_control);
             lines.map_or_else(|| wrong("a list of one-line texts"), Ok)
         }
-        Type::Texts => {
+        ParamType::Texts => {
             let texts = lines(value, |c| c == '\0');
             texts.map_or_else(|| wrong("a list of texts without zero bytes"), Ok)
         }
-        Type::TextDict if is_nothing(value) => Ok(Value::Object(Map::new())),
-        Type::TextDict => match value.as_object() {
+        ParamType::TextDict if is_nothing(value) => Ok(Value::Object(Map::new())),
+        ParamType::TextDict => match value.as_object() {
             Some(members) => text_members(param, members),
             None => wrong("a map of texts"),
         },
-        Type::Dict if is_nothing(value) => Ok(Value::Object(Map::new())),
-        Type::Dict if !value.is_object() => wrong("a map"),
-        Type::Nodes => nodes(value).map_or_else(|| wrong("a node id, name or a list of them"), Ok),
+        ParamType::Dict if is_nothing(value) => Ok(Value::Object(Map::new())),
+        ParamType::Dict if !value.is_object() => wrong("a map"),
+        ParamType::Nodes => {
+            nodes(value).map_or_else(|| wrong("a node id, name or a list of them"), Ok)
+        }
         _ => Ok(value.clone()),
     }
 }
@@ -404,10 +406,10 @@ mod tests {
     const DECLARATION: Declaration = Declaration {
         name: "probe",
         params: &[
-            Param::must("username", Type::Name, "who").or(&["userid"]),
-            Param::may("userid", Type::Int, "who, by number"),
-            Param::may("note", Type::Line, "a note"),
-            Param::may("more", Type::Object, "anything"),
+            Param::mandatory("username", ParamType::Name, "who").or(&["userid"]),
+            Param::optional("userid", ParamType::Int, "who, by number"),
+            Param::optional("note", ParamType::Line, "a note"),
+            Param::optional("more", ParamType::Object, "anything"),
         ],
         ..Declaration::MODIFY
     };
@@ -465,16 +467,16 @@ mod tests {
 
     #[test]
     fn a_program_gets_the_texts_that_were_meant() {
-        let of = |kind, value: Value| check_value(&Param::may("p", kind, "about"), &value);
+        let of = |kind, value: Value| check_value(&Param::optional("p", kind, "about"), &value);
         let script = json!(["/bin/sh", "-c", "echo a\n\tb\u{1b}"]);
-        assert_eq!(of(Type::Texts, script.clone()), Ok(script));
-        assert!(of(Type::Texts, json!(["a\0b"])).is_err());
+        assert_eq!(of(ParamType::Texts, script.clone()), Ok(script));
+        assert!(of(ParamType::Texts, json!(["a\0b"])).is_err());
         let env = json!({"PORT": 8080, "DEBUG": true, "NAME": "a b", "SHARE": 0.5});
         let texts = json!({"PORT": "8080", "DEBUG": "true", "NAME": "a b", "SHARE": "0.5"});
-        assert_eq!(of(Type::TextDict, env), Ok(texts));
-        assert_eq!(of(Type::TextDict, json!([])), Ok(json!({})));
-        assert_eq!(of(Type::Dict, json!([])), Ok(json!({})));
-        let error = of(Type::TextDict, json!({"HOSTS": ["canary"]})).unwrap_err();
+        assert_eq!(of(ParamType::TextDict, env), Ok(texts));
+        assert_eq!(of(ParamType::TextDict, json!([])), Ok(json!({})));
+        assert_eq!(of(ParamType::Dict, json!([])), Ok(json!({})));
+        let error = of(ParamType::TextDict, json!({"HOSTS": ["canary"]})).unwrap_err();
         assert!(
             error.message.contains("`HOSTS`") && !error.message.contains("canary"),
             "{error:?}"

@@ -3,7 +3,7 @@
 //! A declaration is static. Nothing of it is needed by apply: what depends on it is evaluated at
 //! submission and travels in the entry.
 
-use crate::act::Scope;
+use crate::act::DeviceScope;
 use crate::lock::Lock;
 use crate::state::State;
 use serde_json::{Map, Value, json};
@@ -14,7 +14,7 @@ pub type Params = Map<String, Value>;
 
 /// The type of a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Type {
+pub enum ParamType {
     /// One line of text: no control characters.
     Line,
     /// Text of several lines: no control characters but tab and line ends.
@@ -49,38 +49,44 @@ pub enum Type {
     JobId,
 }
 
-impl Type {
+impl ParamType {
     /// The name on the wire.
     pub const fn name(self) -> &'static str {
         match self {
-            Type::Line | Type::Text | Type::Name | Type::Path | Type::JobId => "str",
-            Type::Int => "int",
-            Type::Float => "float",
-            Type::Bool => "bool",
-            Type::List | Type::Lines | Type::Texts => "list",
-            Type::Dict | Type::TextDict => "dict",
-            Type::IntOrLine | Type::Object | Type::Nodes => "object",
+            ParamType::Line
+            | ParamType::Text
+            | ParamType::Name
+            | ParamType::Path
+            | ParamType::JobId => "str",
+            ParamType::Int => "int",
+            ParamType::Float => "float",
+            ParamType::Bool => "bool",
+            ParamType::List | ParamType::Lines | ParamType::Texts => "list",
+            ParamType::Dict | ParamType::TextDict => "dict",
+            ParamType::IntOrLine | ParamType::Object | ParamType::Nodes => "object",
         }
     }
 
     fn schema(self) -> Value {
         match self {
-            Type::Line | Type::Path => json!({"type": "string"}),
-            Type::Text => json!({"type": "string", "contentMediaType": "text/plain"}),
-            Type::Name => json!({"type": "string", "pattern": "^[a-z_][a-z0-9_-]{0,31}$"}),
-            Type::JobId => json!({"type": "string", "pattern": "^[1-9][0-9]*\\.[1-9][0-9]*$"}),
-            Type::Int => json!({"type": ["integer", "string"], "pattern": "^-?[0-9]+$"}),
-            Type::IntOrLine => json!({"type": ["integer", "string"]}),
-            Type::Float => json!({"type": "number"}),
-            Type::Bool => json!({"type": "boolean"}),
-            Type::List => json!({"type": "array"}),
-            Type::Lines | Type::Texts => json!({"type": "array", "items": {"type": "string"}}),
-            Type::Dict => json!({"type": "object"}),
-            Type::TextDict => {
+            ParamType::Line | ParamType::Path => json!({"type": "string"}),
+            ParamType::Text => json!({"type": "string", "contentMediaType": "text/plain"}),
+            ParamType::Name => json!({"type": "string", "pattern": "^[a-z_][a-z0-9_-]{0,31}$"}),
+            ParamType::JobId => json!({"type": "string", "pattern": "^[1-9][0-9]*\\.[1-9][0-9]*$"}),
+            ParamType::Int => json!({"type": ["integer", "string"], "pattern": "^-?[0-9]+$"}),
+            ParamType::IntOrLine => json!({"type": ["integer", "string"]}),
+            ParamType::Float => json!({"type": "number"}),
+            ParamType::Bool => json!({"type": "boolean"}),
+            ParamType::List => json!({"type": "array"}),
+            ParamType::Lines | ParamType::Texts => {
+                json!({"type": "array", "items": {"type": "string"}})
+            }
+            ParamType::Dict => json!({"type": "object"}),
+            ParamType::TextDict => {
                 json!({"type": "object", "additionalProperties": {"type": "string"}})
             }
-            Type::Object => json!({}),
-            Type::Nodes => json!({"type": ["integer", "string", "array"]}),
+            ParamType::Object => json!({}),
+            ParamType::Nodes => json!({"type": ["integer", "string", "array"]}),
         }
     }
 }
@@ -102,7 +108,7 @@ pub struct Param {
     /// Its name.
     pub name: &'static str,
     /// Its type.
-    pub kind: Type,
+    pub kind: ParamType,
     /// Whether it must be given.
     pub mandatory: bool,
     /// What a record shows of it.
@@ -117,14 +123,18 @@ pub struct Param {
 
 impl Param {
     /// A mandatory parameter.
-    pub const fn must(name: &'static str, kind: Type, about: &'static str) -> Param {
-        Param { mandatory: true, ..Param::may(name, kind, about) }
+    pub const fn mandatory(name: &'static str, kind: ParamType, about: &'static str) -> Param {
+        Param { mandatory: true, ..Param::optional(name, kind, about) }
     }
 
     /// An optional parameter.
-    pub const fn may(name: &'static str, kind: Type, about: &'static str) -> Param {
+    pub const fn optional(name: &'static str, kind: ParamType, about: &'static str) -> Param {
         let strings: &[&str] =
-            if matches!(kind, Type::Lines | Type::Texts | Type::TextDict) { &[""] } else { &[] };
+            if matches!(kind, ParamType::Lines | ParamType::Texts | ParamType::TextDict) {
+                &[""]
+            } else {
+                &[]
+            };
         let secrecy = Secrecy::Open;
         Param { name, kind, mandatory: false, secrecy, substitutes: &[], about, strings }
     }
@@ -150,7 +160,7 @@ impl Param {
 
 /// How a job is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum ExecutionMode {
     /// Its function runs before anything is proposed, then everything is one entry.
     Once,
     /// It may run commands: submitted and scheduled first, then run.
@@ -176,7 +186,7 @@ pub struct Declaration {
     /// What it may do.
     pub kind: Kind,
     /// How it is run.
-    pub way: Way,
+    pub way: ExecutionMode,
     /// One line.
     pub summary: &'static str,
     /// Everything else, Markdown.
@@ -207,7 +217,7 @@ pub struct Declaration {
     /// and not for a repeated `request_id`. State may change before the job runs.
     pub state_check: fn(&State, Principal<'_>, &Params) -> Result<(), RpcError>,
     /// Of a job that permits may allow: which ones cover a call.
-    pub scope: Option<fn(&State, Principal<'_>, &Params) -> Scope>,
+    pub scope: Option<fn(&State, Principal<'_>, &Params) -> DeviceScope>,
     /// Whether a job that acts knows `dry_run`. Any other one would act.
     pub previews: bool,
     /// Whether the job waits for its turn without using up its deadline.
@@ -224,12 +234,12 @@ pub fn no_locks(_: &State, _: &Params) -> Vec<Lock> {
 }
 
 /// No parameter is secret beyond what the declaration says.
-pub fn nothing_more(_: &State, _: &Params) -> Vec<&'static str> {
+pub fn no_extra_secrets(_: &State, _: &Params) -> Vec<&'static str> {
     Vec::new()
 }
 
 /// Nothing is wrong beyond what the parameters' types say.
-pub fn nothing_wrong(_: &Params) -> Result<(), RpcError> {
+pub fn no_precheck(_: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
@@ -239,7 +249,7 @@ impl Declaration {
         name: "",
         group: "",
         kind: Kind::Read,
-        way: Way::Once,
+        way: ExecutionMode::Once,
         summary: "",
         description: "",
         params: &[],
@@ -251,8 +261,8 @@ impl Declaration {
         locks: no_locks,
         deadline_s: None,
         always_recorded: false,
-        conceal: nothing_more,
-        precheck: nothing_wrong,
+        conceal: no_extra_secrets,
+        precheck: no_precheck,
         state_check: |_, _, _| Ok(()),
         scope: None,
         previews: false,
@@ -267,7 +277,7 @@ impl Declaration {
     /// The same for a job that acts on nodes.
     pub const ACT: Declaration = Declaration {
         kind: Kind::Act,
-        way: Way::Long,
+        way: ExecutionMode::Long,
         deadline_s: Some(3600),
         ..Declaration::READ
     };

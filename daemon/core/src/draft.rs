@@ -4,7 +4,7 @@
 use crate::diff;
 use crate::member::MemberChange;
 use crate::path::Path;
-use crate::proposal::{Derived, Plan, Read, Write};
+use crate::proposal::{DerivedSecretRef, Plan, Read, Write};
 use crate::schema::Violation;
 use crate::state::State;
 use crate::tree::{self, Tree, TreeError};
@@ -21,7 +21,7 @@ pub struct Draft {
     config: Tree,
     reads: BTreeMap<String, Option<u64>>,
     writes: Vec<Write>,
-    derived: Vec<Derived>,
+    derived: Vec<DerivedSecretRef>,
     warnings: Vec<String>,
     member: Option<MemberChange>,
 }
@@ -111,7 +111,7 @@ impl Draft {
     }
 
     /// Notes a secret of the output that can be derived again.
-    pub fn derive(&mut self, derived: Derived) {
+    pub fn derive(&mut self, derived: DerivedSecretRef) {
         self.derived.push(derived);
     }
 

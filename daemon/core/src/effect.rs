@@ -27,13 +27,13 @@ pub struct Event {
     /// `index` of the entry that made it, and its number within that entry.
     pub cursor: (u64, u32),
     /// What happened.
-    pub what: What,
+    pub what: EventBody,
 }
 
 /// What an event tells.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
-pub enum What {
+pub enum EventBody {
     /// A job reached a stage.
     Stage {
         /// The job's id.
@@ -102,10 +102,10 @@ pub enum What {
     },
 }
 
-impl What {
+impl EventBody {
     /// Something that happened to a node.
-    pub fn of_node(node: u32, change: &str, detail: Option<String>) -> What {
-        What::Node { node, change: change.into(), detail: detail.map(Arc::from) }
+    pub fn of_node(node: u32, change: &str, detail: Option<String>) -> EventBody {
+        EventBody::Node { node, change: change.into(), detail: detail.map(Arc::from) }
     }
 }
 
@@ -120,25 +120,27 @@ impl Event {
     /// The user whom the event is about.
     pub fn user(&self) -> &str {
         match &self.what {
-            What::Stage { user, .. } | What::Command { user, .. } | What::Config { user, .. } => {
-                user
-            }
-            What::Node { .. } | What::Cluster { .. } | What::Master { .. } => "",
+            EventBody::Stage { user, .. }
+            | EventBody::Command { user, .. }
+            | EventBody::Config { user, .. } => user,
+            EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. } => "",
         }
     }
 
     /// The id of the job that it is about; empty if it is about none.
     pub fn job(&self) -> &str {
         match &self.what {
-            What::Stage { job, .. } | What::Command { job, .. } | What::Config { job, .. } => job,
-            What::Node { .. } | What::Cluster { .. } | What::Master { .. } => "",
+            EventBody::Stage { job, .. }
+            | EventBody::Command { job, .. }
+            | EventBody::Config { job, .. } => job,
+            EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. } => "",
         }
     }
 }
 
 /// What the proposer of an entry is told once it is applied.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum ApplyResult {
     /// The entry did what it says and there is nothing to tell.
     Done,
     /// The job has an id; `record` is there if it ended in this entry.

@@ -1,6 +1,6 @@
 //! How far each feed has sent the history. This comes with [`level::FEEDS`](crate::level::FEEDS).
 
-use crate::effect::Answer;
+use crate::effect::ApplyResult;
 use crate::state::State;
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ pub const SECTION: &str = "feeds";
 
 /// The master's word that a feed's receiver has taken records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fed {
+pub struct FeedCursorMoved {
     /// The feed's name.
     pub feed: String,
     /// The number in the chain up to which nothing is owed.
@@ -23,9 +23,12 @@ impl State {
         after.max(self.fed.get(feed).copied()).unwrap_or(0)
     }
 
-    pub(crate) fn apply_fed(&mut self, Fed { feed, cursor }: &Fed) -> Answer {
+    pub(crate) fn apply_feed_cursor(
+        &mut self,
+        FeedCursorMoved { feed, cursor }: &FeedCursorMoved,
+    ) -> ApplyResult {
         let all = self.fed.update(feed.clone(), self.cursor_of(feed).max(*cursor)).into_iter();
         self.fed = all.filter(|(name, _)| self.config.at(&[SECTION, name]).is_some()).collect();
-        Answer::Done
+        ApplyResult::Done
     }
 }

@@ -2,9 +2,9 @@
 //! feature `fixture`, of those above it. A build of the whole workspace turns the feature on for
 //! all of it; no program calls anything here.
 
-use crate::effect::{Answer, Effect};
+use crate::effect::{ApplyResult, Effect};
 use crate::genesis::Genesis;
-use crate::proposal::{Body, CommandEnded, Header, Intent, Needs, Proposal, Submission};
+use crate::proposal::{Body, CommandEnded, Header, Intent, Proposal, RequiredRights, Submission};
 use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::Kind;
@@ -50,7 +50,7 @@ pub fn submission(state: &State) -> Submission {
         inputs: None,
         request: Arc::default(),
         request_key: None,
-        needs: Arc::new(Needs { everyone: true, ..Needs::default() }),
+        needs: Arc::new(RequiredRights { everyone: true, ..RequiredRights::default() }),
         locks: Arc::default(),
         master: 11,
         term: 1,
@@ -73,7 +73,7 @@ pub fn command_ended(result: &str) -> Body {
 /// That job 1 begins its command `run-n<node>` on this node.
 pub fn intent(node: u32) -> Body {
     Body::Intent(Intent {
-        terms: crate::act::Terms::default(),
+        terms: crate::act::RequestPolicy::default(),
         job: 1,
         key: format!("run-n{node}"),
         node,
@@ -85,7 +85,7 @@ pub fn intent(node: u32) -> Body {
 }
 
 /// Applies one entry at the next index of term 1.
-pub fn apply(state: &mut State, body: Body) -> (Answer, Vec<Effect>) {
+pub fn apply(state: &mut State, body: Body) -> (ApplyResult, Vec<Effect>) {
     let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
     state.apply(state.applied + 1, 1, Some(&Proposal { header, body }))
 }

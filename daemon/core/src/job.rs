@@ -1,8 +1,8 @@
 //! A live job: its record so far and what the pipeline needs beside it.
 
-use crate::act::Terms;
+use crate::act::RequestPolicy;
 use crate::lock::Lock;
-use crate::proposal::{Needs, Submission};
+use crate::proposal::{RequiredRights, Submission};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,7 +24,7 @@ pub struct Job {
     /// Where it is.
     pub stage: Stage,
     /// Who may do it.
-    pub needs: Arc<Needs>,
+    pub needs: Arc<RequiredRights>,
     /// What it holds, or waits for.
     pub locks: Arc<[Lock]>,
     /// Its parameters for the job function, sealed; only on the long path.
@@ -43,7 +43,7 @@ pub struct Job {
     pub recorded: OrdMap<String, Value>,
     /// When the job may begin, if its deadline counts from then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub start: Option<crate::start::Start>,
+    pub start: Option<crate::deferred::StartCondition>,
     /// Whether the account that started the job has ended. Its name may be another's by now.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_account_deleted: bool,
@@ -70,13 +70,13 @@ pub struct Command {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
     /// What is special about a command of an act.
-    #[serde(default, skip_serializing_if = "Terms::are_usual")]
-    pub terms: Terms,
+    #[serde(default, skip_serializing_if = "RequestPolicy::are_usual")]
+    pub terms: RequestPolicy,
 }
 
 /// Why a job's function cannot have a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum CommandRefusal {
     /// Its node was offline for as long as it was waited for: the command never began.
     NotRun(String),
     /// Its node fell silent after the intent, and nobody knows what became of the command there.

@@ -1,7 +1,7 @@
 //! Tiebeam's pure core: the replicated State and everything that decides.
 //!
 //! [`State`] is what all nodes have in common; [`State::apply`] changes it, one raft entry
-//! ([`proposal::Proposal`]) at a time, and answers with an [`effect::Answer`] for the proposer and
+//! ([`proposal::Proposal`]) at a time, and answers with an [`effect::ApplyResult`] for the proposer and
 //! [`effect::Effect`]s for the shell. Here are also the configuration tree, locks and scheduler,
 //! rights, idempotency keys and snapshots.
 //!
@@ -14,8 +14,9 @@ pub mod account;
 pub mod act;
 pub mod admit;
 pub mod apply;
-pub mod commit;
+pub mod commit_wait;
 pub mod declaration;
+pub mod deferred;
 pub mod diff;
 pub mod draft;
 pub mod effect;
@@ -29,21 +30,20 @@ pub mod level;
 pub mod lock;
 pub mod member;
 pub mod notice;
+pub mod observation;
 pub mod path;
 pub mod permit;
 pub mod proposal;
-pub mod requests;
-pub mod room;
+pub mod request_ids;
 pub mod schedule;
 pub mod schema;
 pub mod settings;
+pub mod size_limit;
 pub mod snapshot;
-pub mod start;
 pub mod state;
-pub mod told;
 pub mod tree;
 
-pub use effect::{Answer, Effect};
+pub use effect::{ApplyResult, Effect};
 pub use job::Job;
 pub use path::Path;
 pub use proposal::{Body, Proposal};

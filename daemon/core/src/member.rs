@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// A place in the raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seat {
+pub enum MemberRole {
     /// It votes.
     Voter,
     /// It follows.
@@ -113,18 +113,18 @@ impl JoinToken {
 
 impl MemberChange {
     /// Raft id and seat that the change gives.
-    pub fn seat(&self) -> (u64, Seat) {
+    pub fn role(&self) -> (u64, MemberRole) {
         match self {
             MemberChange::Add { raft_id, .. } | MemberChange::Demote { raft_id, .. } => {
-                (*raft_id, Seat::Learner)
+                (*raft_id, MemberRole::Learner)
             }
-            MemberChange::Promote { raft_id, .. } => (*raft_id, Seat::Voter),
-            MemberChange::Remove { raft_id, .. } => (*raft_id, Seat::Gone),
+            MemberChange::Promote { raft_id, .. } => (*raft_id, MemberRole::Voter),
+            MemberChange::Remove { raft_id, .. } => (*raft_id, MemberRole::Gone),
         }
     }
 
     /// The node and the word for what happens to it.
-    pub fn told(&self) -> (u32, &'static str) {
+    pub fn describe(&self) -> (u32, &'static str) {
         match self {
             MemberChange::Add { node, .. } => (*node, "added"),
             MemberChange::Promote { node, .. } => (*node, "promoted"),

@@ -1,10 +1,10 @@
 //! Permits: rights to do some acts on some devices.
 //!
 //! Which permits cover a call is decided at admission and travels in the call's
-//! [`Scope`]; a permit never changes what it covers. Apply decides whether one
+//! [`DeviceScope`]; a permit never changes what it covers. Apply decides whether one
 //! of them still holds, and counts its uses, so two masters cannot spend one use twice.
 
-use crate::act::Scope;
+use crate::act::DeviceScope;
 use crate::expiry::Now;
 use crate::state::State;
 use imbl::OrdMap;
@@ -98,7 +98,7 @@ impl State {
     }
 
     /// The permit that allows a call. One without a count comes first, which saves the others.
-    pub(crate) fn permit_for(&self, user: &str, scope: &Scope) -> Option<u64> {
+    pub(crate) fn permit_for(&self, user: &str, scope: &DeviceScope) -> Option<u64> {
         let covering = self.permits_of(user, self.now());
         let covering = covering.filter(|(id, _)| scope.permits.contains(id));
         scope.paid.or(covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id))

@@ -8,12 +8,12 @@
 //! The log has JSON: values are JSON already, fields can be added with defaults, and a person can
 //! read an entry.
 
-use crate::act::{Scope, Terms};
+use crate::act::{DeviceScope, RequestPolicy};
 use crate::lock::Lock;
 use crate::member::{JoinToken, MemberChange, MemberStep};
 use crate::notice::Notice;
+use crate::observation::ObservationBatch;
 use crate::permit::Permit;
-use crate::told::Told;
 use crate::tree::Hash;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
@@ -50,7 +50,7 @@ pub struct Proposal {
 
 /// Who may do it, as the declaration said when the job was submitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Needs {
+pub struct RequiredRights {
     /// Users by name.
     #[serde(default)]
     pub users: Vec<String>,
@@ -65,7 +65,7 @@ pub struct Needs {
     pub everyone: bool,
     /// Of a call on devices: the permits that cover it, and its act.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scope: Option<Box<Scope>>,
+    pub scope: Option<Box<DeviceScope>>,
 }
 
 /// An idempotency key and what it was used for.
@@ -110,7 +110,7 @@ pub struct Submission {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_key: Option<RequestKey>,
     /// Who may do it.
-    pub needs: Arc<Needs>,
+    pub needs: Arc<RequiredRights>,
     /// What it holds while it runs.
     pub locks: Arc<[Lock]>,
     /// The master that took it.
@@ -123,7 +123,7 @@ pub struct Submission {
     pub submitted: Time,
     /// When the job may begin, if its deadline counts from then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub start: Option<crate::start::Start>,
+    pub start: Option<crate::deferred::StartCondition>,
 }
 
 /// One thing a plan looked at.
@@ -208,7 +208,7 @@ pub enum Write {
 
 /// A secret in a result that can be derived again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Derived {
+pub struct DerivedSecretRef {
     /// Key of the output object that holds it.
     pub field: String,
     /// What it is for.
@@ -222,7 +222,7 @@ pub struct Derived {
     pub form: Option<String>,
 }
 
-impl Derived {
+impl DerivedSecretRef {
     /// What the output shows the caller, once the secret is derived again.
     pub fn shown(&self, secret: &str) -> String {
         self.form.as_ref().map_or_else(|| secret.to_owned(), |form| form.replace("{}", secret))
@@ -256,7 +256,7 @@ pub struct Plan {
     pub dry_run: Option<Value>,
     /// Secrets of the output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub derived: Vec<Derived>,
+    pub derived: Vec<DerivedSecretRef>,
     /// A change of membership; it makes the proposal the context of raft's own entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberChange>,
@@ -314,8 +314,8 @@ pub struct Intent {
     /// When it was decided.
     pub time: Time,
     /// What is special about a command of an act.
-    #[serde(default, skip_serializing_if = "Terms::are_usual")]
-    pub terms: Terms,
+    #[serde(default, skip_serializing_if = "RequestPolicy::are_usual")]
+    pub terms: RequestPolicy,
 }
 
 /// What became of a command.
@@ -410,29 +410,29 @@ bodies! {
     /// A migrated password hash is replaced after a login.
     Rehash(Rehash) = 11,
     /// History below an index is given up.
-    Cut(Cut) = 12,
+    Cut(TruncateHistory) = 12,
     /// A job function asked for a value that is not a function of its inputs.
-    Recorded(Recorded) = 13,
+    Recorded(RecordedValue) = 13,
     /// What the master notes of a member.
     Member(MemberStep) = 14,
     /// An entry that could not be applied, and was taken out by hand on all members.
     Skipped(Skipped) = 15,
     /// The cluster rises to a feature level that every member supports.
-    Raise(Raise) = 16,
+    Raise(RaiseLevel) = 16,
     /// A step of the rotation of the cluster key.
     Key(KeyStep) = 17,
     /// What a node tells of itself without a job.
     Notice(Notice) = 18,
     /// What a node saw by itself.
-    Told(Told) = 19,
+    Told(ObservationBatch) = 19,
     /// The time of a request to a device is over.
     Expire(Expire) = 20,
     /// A running job takes one more lock, if that is free.
     Acquire(Acquire) = 21,
     /// The time of a deferred job has come.
-    Enqueue(crate::start::Enqueue) = 22,
+    Enqueue(crate::deferred::Enqueue) = 22,
     /// A feed's cursor moves.
-    Fed(crate::feed::Fed) = 23,
+    Fed(crate::feed::FeedCursorMoved) = 23,
 }
 
 /// The end of a request that nobody has reported.
@@ -502,7 +502,7 @@ pub struct Rehash {
 /// What is given up of the history: everything below a floor, reads below another index. An index
 /// that is not above the one of State changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Cut {
+pub struct TruncateHistory {
     /// The lowest chain index that is kept.
     pub floor_index: u64,
     /// The hash that the record at the floor follows: State does not know it, the history does.
@@ -533,7 +533,7 @@ pub const RAISE: u16 = 16;
 
 /// A new feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Raise {
+pub struct RaiseLevel {
     /// The level; whether every member supports it is decided where it is applied.
     pub level: u32,
 }
@@ -558,7 +558,7 @@ pub enum KeyStep {
 
 /// A recorded input of a job function.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Recorded {
+pub struct RecordedValue {
     /// The job's sequence number.
     pub job: u64,
     /// What was asked for.
@@ -615,7 +615,7 @@ impl Proposal {
     pub fn raised_by(entry: &[u8]) -> Option<u32> {
         let (head, body) = entry.split_first_chunk::<HEAD>()?;
         let is_raise = head[0] == FORMAT && read_head(head).0 == RAISE;
-        is_raise.then(|| read::<Raise>(body).map_or(u32::MAX, |raise| raise.level))
+        is_raise.then(|| read::<RaiseLevel>(body).map_or(u32::MAX, |raise| raise.level))
     }
 
     /// The bytes of the entry.

@@ -8,8 +8,8 @@ use crate::job::Job;
 use crate::lock::{Lock, LockSet};
 use crate::path::{Path, path};
 use crate::permit::Permits;
-use crate::proposal::Needs;
-use crate::requests::RequestIds;
+use crate::proposal::RequiredRights;
+use crate::request_ids::RequestIds;
 use crate::tree::{Hash, Tree};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -114,13 +114,13 @@ pub struct Chain {
     #[serde(default)]
     pub reads: u64,
     /// The second chain.
-    #[serde(default, skip_serializing_if = "Proof::is_none")]
-    pub proof: Proof,
+    #[serde(default, skip_serializing_if = "ProofChain::is_none")]
+    pub proof: ProofChain,
 }
 
 /// Where the second chain stands, of which every link can be computed ([`tiebeam_proto::proof`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proof {
+pub struct ProofChain {
     /// The first record whose link can be computed; 0 while there is no second chain.
     pub first: u64,
     /// What that link follows.
@@ -129,7 +129,7 @@ pub struct Proof {
     pub head: Hash,
 }
 
-impl Proof {
+impl ProofChain {
     fn is_none(&self) -> bool {
         self.first == 0
     }
@@ -147,7 +147,7 @@ pub struct ReadMark {
 
 /// Locks that a job left in doubt.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Doubt {
+pub struct InDoubtLocks {
     /// The job's id.
     pub job: String,
     /// What it still holds; empty if the job had no locks: then only its late evidence is due.
@@ -205,7 +205,7 @@ pub struct State {
     pub clocks: OrdMap<u32, crate::notice::ClockNote>,
     /// How far members have told what they saw, by node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub told: OrdMap<u32, crate::told::ToldMark>,
+    pub told: OrdMap<u32, crate::observation::ObservationCursor>,
     /// Tokens with which nodes may join, by id.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub join_tokens: OrdMap<Arc<str>, crate::member::JoinToken>,
@@ -244,11 +244,11 @@ pub struct State {
     /// What running jobs and doubts hold.
     pub locks_held: LockSet,
     /// Locks in doubt by sequence number.
-    pub doubts: OrdMap<u64, Doubt>,
+    pub doubts: OrdMap<u64, InDoubtLocks>,
     /// Idempotency keys.
     pub requests: RequestIds,
     /// Secrets in results that may be derived again, until that cluster time.
-    pub derived: OrdMap<u64, (u64, Vec<crate::proposal::Derived>)>,
+    pub derived: OrdMap<u64, (u64, Vec<crate::proposal::DerivedSecretRef>)>,
     /// Where the history stands.
     pub chain: Chain,
     /// By the newest record's index of their moment; those below `chain.reads_below` are gone.
@@ -258,7 +258,7 @@ pub struct State {
 
 /// Why a caller may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rule<'a> {
+pub enum AccessRule<'a> {
     /// Every user may.
     Everyone,
     /// This user may.
@@ -271,27 +271,27 @@ pub enum Rule<'a> {
     Permit(u64),
 }
 
-impl Rule<'_> {
+impl AccessRule<'_> {
     /// The right in the form that a record has.
-    pub fn word(&self) -> String {
+    pub fn to_record_text(&self) -> String {
         match self {
-            Rule::Everyone => "everyone".to_owned(),
-            Rule::User(user) => format!("user {user}"),
-            Rule::Caller => "self".to_owned(),
-            Rule::Group(group) => format!("group {group}"),
-            Rule::Permit(id) => format!("permit {id}"),
+            AccessRule::Everyone => "everyone".to_owned(),
+            AccessRule::User(user) => format!("user {user}"),
+            AccessRule::Caller => "self".to_owned(),
+            AccessRule::Group(group) => format!("group {group}"),
+            AccessRule::Permit(id) => format!("permit {id}"),
         }
     }
 }
 
-impl fmt::Display for Rule<'_> {
+impl fmt::Display for AccessRule<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Rule::Everyone => out.write_str("every user may"),
-            Rule::User(user) => write!(out, "user {user} is allowed"),
-            Rule::Caller => out.write_str("it is about the caller"),
-            Rule::Group(group) => write!(out, "group {group} is allowed"),
-            Rule::Permit(id) => write!(out, "permit {id} allows it"),
+            AccessRule::Everyone => out.write_str("every user may"),
+            AccessRule::User(user) => write!(out, "user {user} is allowed"),
+            AccessRule::Caller => out.write_str("it is about the caller"),
+            AccessRule::Group(group) => write!(out, "group {group} is allowed"),
+            AccessRule::Permit(id) => write!(out, "permit {id} allows it"),
         }
     }
 }
@@ -362,7 +362,11 @@ impl State {
     }
 
     /// Checks a caller against what a job needs; says which rule allowed it.
-    pub fn may<'a>(&self, user: &'a str, needs: &'a Needs) -> Result<Rule<'a>, Denied> {
+    pub fn authorize<'a>(
+        &self,
+        user: &'a str,
+        needs: &'a RequiredRights,
+    ) -> Result<AccessRule<'a>, Denied> {
         if self.credential_revision(user).is_none() {
             return Err(Denied::NoSuchUser(user.to_owned()));
         }
@@ -370,17 +374,18 @@ impl State {
             return Err(Denied::Disabled(user.to_owned()));
         }
         if needs.everyone {
-            return Ok(Rule::Everyone);
+            return Ok(AccessRule::Everyone);
         }
         if needs.users.iter().any(|allowed| allowed == user) {
-            return Ok(Rule::User(user));
+            return Ok(AccessRule::User(user));
         }
         if needs.self_user.as_deref() == Some(user) {
-            return Ok(Rule::Caller);
+            return Ok(AccessRule::Caller);
         }
         let is_in = |allowed: &&String| self.groups_of(user).any(|group| group == **allowed);
-        let permit = || self.permit_for(user, needs.scope.as_ref()?).map(Rule::Permit);
-        match needs.groups.iter().find(is_in).map(|group| Rule::Group(group)).or_else(permit) {
+        let permit = || self.permit_for(user, needs.scope.as_ref()?).map(AccessRule::Permit);
+        match needs.groups.iter().find(is_in).map(|group| AccessRule::Group(group)).or_else(permit)
+        {
             Some(rule) => Ok(rule),
             None => Err(Denied::NotAllowed { user: user.to_owned(), allowed: allowed_text(needs) }),
         }
@@ -398,7 +403,7 @@ impl State {
     }
 
     /// The doubts that hold locks. One of a job without locks only waits for its late evidence.
-    pub fn locks_in_doubt(&self) -> impl Iterator<Item = (&u64, &Doubt)> {
+    pub fn locks_in_doubt(&self) -> impl Iterator<Item = (&u64, &InDoubtLocks)> {
         self.doubts.iter().filter(|(_, doubt)| !doubt.locks.is_empty())
     }
 
@@ -408,7 +413,7 @@ impl State {
     }
 }
 
-fn allowed_text(needs: &Needs) -> String {
+fn allowed_text(needs: &RequiredRights) -> String {
     let mut allowed: Vec<String> = needs.users.iter().map(|user| format!("user {user}")).collect();
     allowed.extend(needs.groups.iter().map(|group| format!("group {group}")));
     if needs.self_user.is_some() {

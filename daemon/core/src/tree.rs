@@ -10,17 +10,17 @@
 //! change in a wide map re-hashes one bucket and not every child.
 
 mod error;
-mod shown;
+mod redacted;
 
 use crate::path::{Path, is_readable};
 pub use error::TreeError;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+pub(crate) use redacted::RedactedNode;
+use redacted::shown;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
-pub(crate) use shown::Shown;
-use shown::shown;
 use std::borrow::Cow;
 use std::sync::Arc;
 use tiebeam_proto::{canonical, limits::CONFIG_LIMITS};

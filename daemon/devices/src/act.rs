@@ -3,10 +3,10 @@
 //! An intent holds the digest of this JSON. A later field must therefore be left out where it has
 //! its default, or a job that an older version began would end in doubt.
 
-use crate::entry::Target;
-use crate::firmware::image::File;
-use crate::order::{Grant, Logins};
-use crate::pdu::Feed;
+use crate::entry::ProbeTarget;
+use crate::firmware::image::ImageFile;
+use crate::pdu::PowerFeed;
+use crate::probe_protocol::{DeviceCredentials, Grant};
 use crate::program::Program;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -28,11 +28,11 @@ const BEGIN_S: u64 = 30;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Act {
     /// The device.
-    pub target: Target,
+    pub target: ProbeTarget,
     /// The credentials that the step needs.
-    pub logins: Logins,
+    pub logins: DeviceCredentials,
     /// What is to be done.
-    pub to: Step,
+    pub to: DeviceRequest,
     /// What the acting member's settings say of a program; added on that member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grant: Option<Result<Grant, String>>,
@@ -42,18 +42,18 @@ pub struct Act {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[expect(missing_docs, reason = "each variant explains its fields")]
-pub enum Step {
+pub enum DeviceRequest {
     /// Asks the system to reboot.
     Ssh,
     /// Off, read off within `down_s`, on, read on. By the BMC if there are no feeds.
-    Cycle { down_s: u64, feeds: Vec<Feed> },
+    Cycle { down_s: u64, feeds: Vec<PowerFeed> },
     /// Switches outlets on.
-    Feed(Vec<Feed>),
+    Feed(Vec<PowerFeed>),
     /// Runs a site's program with these further placeholders.
     Program { program: Program, words: BTreeMap<String, String> },
     /// Changes what Slurm does with its `node`; `reason` marks the drain of this job.
-    Slurm { change: Draining, node: String, reason: String },
-    /// One request of a firmware update. The output is a [`Receipt`].
+    Slurm { change: DrainRequest, node: String, reason: String },
+    /// One request of a firmware update. The output is a [`UpdateResponse`].
     Update(Update),
     /// Sends a host into maintenance mode or out of it. The act's target is the vCenter.
     Maintenance { host: String, enters: bool },
@@ -83,7 +83,7 @@ pub enum Update {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
     /// What is sent.
-    pub file: File,
+    pub file: ImageFile,
     /// The path of the item that the file is for.
     pub item: String,
     /// Whether the BMC is to apply the file at once, or at the next restart.
@@ -106,7 +106,7 @@ impl Update {
 
 /// A BMC's answer to an [`Update`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Receipt {
+pub struct UpdateResponse {
     /// `None` if no answer came.
     pub status: Option<u16>,
     /// The path of the task that the BMC named.
@@ -118,7 +118,7 @@ pub struct Receipt {
     pub retry_after_s: Option<u64>,
 }
 
-impl Receipt {
+impl UpdateResponse {
     /// Whether the BMC said yes; `None` without an answer. Every status but 2xx is a no.
     pub fn is_yes(&self) -> Option<bool> {
         self.status.map(|status| (200..300).contains(&status))
@@ -128,7 +128,7 @@ impl Receipt {
 /// A change in the scheduler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Draining {
+pub enum DrainRequest {
     /// Lets no new job begin.
     Drain,
     /// Takes this job's own drain back.
@@ -160,7 +160,7 @@ pub enum Power {
 
 impl Power {
     /// The power that the request leads to, as cells say it.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Power::On | Power::Reset => "on",
             Power::Off | Power::SoftOff => "off",
@@ -169,36 +169,43 @@ impl Power {
 
     /// On or off, by its word.
     pub fn named(word: &str) -> Option<Power> {
-        [Power::On, Power::Off].into_iter().find(|power| power.word() == word)
+        [Power::On, Power::Off].into_iter().find(|power| power.as_str() == word)
     }
 }
 
-impl Step {
+impl DeviceRequest {
     /// Seconds from the intent after which the step sends nothing.
     pub fn seconds(&self) -> u64 {
         match self {
-            Step::Ssh => 15,
-            Step::Power(_) | Step::Feed(_) | Step::Maintenance { .. } => BEGIN_S + ANSWER_S,
-            Step::Update(update) => BEGIN_S + update.answer_s(),
-            Step::Cycle { down_s, .. } => BEGIN_S + down_s + BACK_ON_S,
-            Step::Program { program, .. } => BEGIN_S + program.seconds(),
-            Step::Slurm { .. } => 30,
+            DeviceRequest::Ssh => 15,
+            DeviceRequest::Power(_)
+            | DeviceRequest::Feed(_)
+            | DeviceRequest::Maintenance { .. } => BEGIN_S + ANSWER_S,
+            DeviceRequest::Update(update) => BEGIN_S + update.answer_s(),
+            DeviceRequest::Cycle { down_s, .. } => BEGIN_S + down_s + BACK_ON_S,
+            DeviceRequest::Program { program, .. } => BEGIN_S + program.seconds(),
+            DeviceRequest::Slurm { .. } => 30,
         }
     }
 
     /// The names of the credentials that the step needs.
-    pub fn credentials<'a>(&'a self, target: &'a Target) -> Vec<&'a String> {
+    pub fn credentials<'a>(&'a self, target: &'a ProbeTarget) -> Vec<&'a String> {
         let of_ssh = target.ssh.iter().flat_map(|ssh| &ssh.credential);
         match self {
-            Step::Cycle { feeds, .. } | Step::Feed(feeds) if !feeds.is_empty() => {
+            DeviceRequest::Cycle { feeds, .. } | DeviceRequest::Feed(feeds)
+                if !feeds.is_empty() =>
+            {
                 feeds.iter().map(|feed| &feed.credential).collect()
             }
-            Step::Power(_) | Step::Cycle { .. } | Step::Update(_) | Step::Maintenance { .. } => {
+            DeviceRequest::Power(_)
+            | DeviceRequest::Cycle { .. }
+            | DeviceRequest::Update(_)
+            | DeviceRequest::Maintenance { .. } => {
                 target.bmc.iter().flat_map(|bmc| &bmc.credential).collect()
             }
-            Step::Ssh => of_ssh.collect(),
-            Step::Program { program, .. } => of_ssh.chain(&program.credential).collect(),
-            Step::Slurm { .. } | Step::Feed(_) => Vec::new(),
+            DeviceRequest::Ssh => of_ssh.collect(),
+            DeviceRequest::Program { program, .. } => of_ssh.chain(&program.credential).collect(),
+            DeviceRequest::Slurm { .. } | DeviceRequest::Feed(_) => Vec::new(),
         }
     }
 }

@@ -7,12 +7,12 @@ use serde_json::Value;
 const TEXT_CHARS_MAX: usize = 500;
 
 /// A value, null where the check does not apply, or the reason why there is no value.
-pub type Cell = Result<Value, Miss>;
+pub type Cell = Result<Value, CheckFailure>;
 
 /// How a check went wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Fault {
+pub enum CheckFailureKind {
     /// The device answered that something is wrong.
     Bad,
     /// There was no answer in time.
@@ -32,28 +32,28 @@ pub enum Fault {
 
 /// A fault and its explanation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Miss {
+pub struct CheckFailure {
     /// The kind.
-    pub fault: Fault,
+    pub fault: CheckFailureKind,
     /// One line for the operator.
     pub why: String,
 }
 
-impl Fault {
+impl CheckFailureKind {
     /// The word in the table.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
-            Fault::Bad => "bad",
-            Fault::Silent => "silent",
-            Fault::Refused | Fault::Changed => "refused",
-            Fault::Skipped => "skipped",
-            Fault::Late | Fault::Failed => "failed",
+            CheckFailureKind::Bad => "bad",
+            CheckFailureKind::Silent => "silent",
+            CheckFailureKind::Refused | CheckFailureKind::Changed => "refused",
+            CheckFailureKind::Skipped => "skipped",
+            CheckFailureKind::Late | CheckFailureKind::Failed => "failed",
         }
     }
 
     /// This fault with an explanation.
-    pub fn because(self, why: impl AsRef<str>) -> Miss {
-        Miss { fault: self, why: line(why.as_ref()) }
+    pub fn because(self, why: impl AsRef<str>) -> CheckFailure {
+        CheckFailure { fault: self, why: line(why.as_ref()) }
     }
 }
 
@@ -62,16 +62,16 @@ pub const DENIED: &str = "the BMC denied the login";
 /// Words in that explanation if the login has worked before, and so gets only a short pause.
 pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 
-impl Miss {
+impl CheckFailure {
     /// Whether a BMC denied the login.
     pub fn is_denial(&self) -> bool {
         self.why.starts_with(DENIED)
     }
 }
 
-impl std::fmt::Display for Miss {
+impl std::fmt::Display for CheckFailure {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{}: {}", self.fault.word(), self.why)
+        write!(out, "{}: {}", self.fault.as_str(), self.why)
     }
 }
 

@@ -20,7 +20,7 @@ pub const OWN_FIELDS: [&str; 10] =
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[expect(missing_docs, reason = "the manual has the table of fields")]
-pub struct Entry {
+pub struct DeviceEntry {
     pub address: Option<String>,
     pub also: Vec<String>,
     pub bmc: Option<BmcEntry>,
@@ -29,7 +29,7 @@ pub struct Entry {
     pub groups: Vec<String>,
     pub held: Option<Hold>,
     pub host: Option<String>,
-    pub is: Identity,
+    pub is: MachineIdentity,
     pub labels: BTreeMap<String, String>,
     pub ladder: Option<Vec<Rung>>,
     look_s: Option<f64>,
@@ -40,7 +40,7 @@ pub struct Entry {
     pub pins: Pins,
     pub profile: Option<String>,
     pub repin: Option<Repin>,
-    pub scheduler: Option<Scheduler>,
+    pub scheduler: Option<WorkloadManager>,
     pub ssh: Option<SshEntry>,
     up_s: Option<u16>,
     pub via: Option<Value>,
@@ -58,7 +58,7 @@ pub enum Repin {
 /// The workload manager that knows a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Scheduler {
+pub enum WorkloadManager {
     /// Asked by `sinfo`.
     Slurm,
 }
@@ -101,7 +101,7 @@ pub enum Protocol {
 
 impl Protocol {
     /// The word in entries and results.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Protocol::Redfish => "redfish",
             Protocol::Ipmi => "ipmi",
@@ -134,7 +134,7 @@ pub struct Pins {
 /// Which machine a BMC says that it manages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Identity {
+pub struct MachineIdentity {
     /// The manufacturer.
     pub maker: Option<String>,
     /// The model.
@@ -145,17 +145,17 @@ pub struct Identity {
     pub uuid: Option<String>,
 }
 
-impl Identity {
+impl MachineIdentity {
     /// The facts by their names.
     pub fn facts(&self) -> [(&'static str, Option<&str>); 4] {
-        let Identity { maker, model, serial, uuid } = self;
+        let MachineIdentity { maker, model, serial, uuid } = self;
         [("serial", serial), ("uuid", uuid), ("model", model), ("maker", maker)]
             .map(|(name, fact)| (name, fact.as_deref()))
     }
 
     /// The sign that `seen` is another machine. A fact that one side lacks proves nothing. New
     /// firmware may respell maker and model, so an equal serial number or UUID outweighs those.
-    pub fn contradiction(&self, seen: &Identity) -> Option<String> {
+    pub fn contradiction(&self, seen: &MachineIdentity) -> Option<String> {
         let mut is_identified = false;
         for ((name, noted), (_, seen)) in self.facts().into_iter().zip(seen.facts()) {
             let Some((noted, seen)) = noted.zip(seen) else { continue };
@@ -218,7 +218,7 @@ pub struct Ssh {
 /// What the probe has to know of a device.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Target {
+pub struct ProbeTarget {
     /// The device's own name.
     pub name: String,
     /// The port, if any, is that of ssh.
@@ -230,7 +230,7 @@ pub struct Target {
     /// The keys that are trusted.
     pub pins: Pins,
     /// The machine that is expected.
-    pub is: Identity,
+    pub is: MachineIdentity,
     /// For placeholders.
     pub labels: BTreeMap<String, String>,
     /// The ports among the device's own checks.
@@ -241,9 +241,9 @@ pub struct Target {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Device {
     /// The merged fields.
-    pub entry: Entry,
+    pub entry: DeviceEntry,
     /// The addresses that follow from the fields.
-    pub target: Target,
+    pub target: ProbeTarget,
 }
 
 /// Reads a map of fields, none of which is mandatory.
@@ -266,7 +266,7 @@ pub fn check_name(field: &str, name: &str) -> Result<(), RpcError> {
     tiebeam_inventory::name::check(name).map_err(|why| RpcError::invalid(field, why))
 }
 
-impl Entry {
+impl DeviceEntry {
     /// Checks what the types leave open.
     ///
     /// # Errors
@@ -285,7 +285,7 @@ impl Entry {
         if self.via.is_some() && self.members().is_empty() {
             return Err(RpcError::invalid("via", "name members by id, name or label=value"));
         }
-        if !(50..=600_000).contains(&self.look_ms()) {
+        if !(50..=600_000).contains(&self.poll_interval_ms()) {
             return Err(RpcError::invalid("look_s", "give 0.05 to 600 seconds"));
         }
         if self.per_day() > KEPT_MAX {
@@ -307,7 +307,7 @@ impl Entry {
     }
 
     /// Milliseconds between two looks that confirm a firmware update; the unit of its waits.
-    pub fn look_ms(&self) -> u64 {
+    pub fn poll_interval_ms(&self) -> u64 {
         (self.look_s.unwrap_or(30.0) * 1000.0) as u64
     }
 
@@ -339,7 +339,7 @@ impl Entry {
     /// An address is missing or malformed.
     pub fn into_device(self, name: &str) -> Result<Device, RpcError> {
         let port = |check: &String| check.strip_prefix("port:")?.parse().ok();
-        let mut target = Target {
+        let mut target = ProbeTarget {
             name: name.to_owned(),
             ssh: self.ssh.clone().map(|SshEntry { user, credential, reboot, boot_id, .. }| Ssh {
                 user,
@@ -351,7 +351,7 @@ impl Entry {
             is: self.is.clone(),
             labels: self.labels.clone(),
             ports: self.checks.iter().filter_map(port).collect(),
-            ..Target::default()
+            ..ProbeTarget::default()
         };
         let address = target.locate("address", self.address.as_deref().unwrap_or(name))?;
         target.address = address.or_port(self.ssh.as_ref().and_then(|ssh| ssh.port));
@@ -373,7 +373,7 @@ impl Entry {
     }
 }
 
-impl Target {
+impl ProbeTarget {
     /// The names of the credentials that the device needs.
     pub fn credentials(&self) -> impl Iterator<Item = &String> {
         let of_bmc = self.bmc.iter().flat_map(|bmc| &bmc.credential);
@@ -423,10 +423,10 @@ mod tests {
 
     #[test]
     fn a_serial_number_or_uuid_decides_which_machine_it_is() {
-        let identity = |facts: &str| -> Identity {
+        let identity = |facts: &str| -> MachineIdentity {
             let mut facts = facts.split(',').map(|fact| (!fact.is_empty()).then_some(fact));
             let mut next = || facts.next().flatten().map(str::to_owned);
-            Identity { maker: next(), model: next(), serial: next(), uuid: next() }
+            MachineIdentity { maker: next(), model: next(), serial: next(), uuid: next() }
         };
         for (noted, seen, is_same) in [
             ("Acme,X1,S1", "Acme Inc.,X-1,s1", true),
@@ -443,7 +443,7 @@ mod tests {
 
     #[test]
     fn the_importer_knows_every_field() {
-        let error = read_fields::<Entry>(&json!({"unknown": 1})).unwrap_err().message;
+        let error = read_fields::<DeviceEntry>(&json!({"unknown": 1})).unwrap_err().message;
         let expected = error.split_once("expected one of").unwrap().1.split('`').skip(1).step_by(2);
         assert!(expected.eq(tiebeam_inventory::fields::NAMES), "{error}");
     }

@@ -1,12 +1,12 @@
 //! Devices: machines that the cluster looks after and that need not run the daemon.
 //!
 //! The [`registry`] holds each device's [`entry`]; [`select`] and [`hostlist`] choose among the
-//! devices. Jobs send an [`order`] to the probe, the
+//! devices. Jobs send an [`probe_protocol`] to the probe, the
 //! process that talks to devices. The probe answers with a [`cell`] for each [`check`]; [`state`]
 //! and [`table`] draw the conclusions, and [`advice`] names what to do.
 //!
 //! An [`act`] is one request that changes something. The `ladder` chooses among such requests by
-//! a [`sight`] of the machine, and the [`watch`] says whether the machine has restarted.
+//! a [`machine_status`] of the machine, and the [`restart_watch`] says whether the machine has restarted.
 //!
 //! This crate does no I/O. It is on the request path: it returns errors and never panics.
 
@@ -20,19 +20,19 @@ pub mod entry;
 pub mod firmware;
 pub mod hold;
 mod ladder;
-pub mod order;
+pub mod machine_status;
 mod outlet;
 pub mod pdu;
+pub mod probe_protocol;
 pub mod program;
 pub mod registry;
+pub mod restart_watch;
 pub mod rung;
 pub mod select;
-pub mod sight;
 pub mod slurm;
 pub mod state;
 pub mod table;
 mod validate;
 pub mod vcenter;
-pub mod watch;
 
 pub use tiebeam_inventory::{self as inventory, hostlist};

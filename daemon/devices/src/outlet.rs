@@ -2,7 +2,7 @@
 
 use crate::address::Address;
 use crate::entry::Device;
-use crate::pdu::Feed;
+use crate::pdu::PowerFeed;
 use crate::registry::{Registry, find};
 use crate::select::texts;
 use tiebeam_proto::RpcError;
@@ -17,7 +17,7 @@ impl Registry {
     ///
     /// # Errors
     /// The name is malformed, or its device is no power distribution unit.
-    pub fn feed(&self, name: &str) -> Result<Feed, RpcError> {
+    pub fn feed(&self, name: &str) -> Result<PowerFeed, RpcError> {
         let form = || RpcError::invalid("outlets", "write DEVICE:NUMBER, of a device with `pdu`");
         let (unit, outlet) = name.split_once(':').ok_or_else(form)?;
         find(&self.devices, ("outlets", "device"), unit)?;
@@ -26,7 +26,7 @@ impl Registry {
         let (control, status) = pdu.switches(outlet).ok_or_else(form)?;
         let address = Address { port: pdu.port.or(Some(161)), ..target.address };
         let credential = pdu.credential.unwrap_or_default();
-        Ok(Feed { name: name.to_owned(), address, credential, control, status })
+        Ok(PowerFeed { name: name.to_owned(), address, credential, control, status })
     }
 
     /// The registry with only the devices that an act on `device` looks up: its units, and what
@@ -39,7 +39,7 @@ impl Registry {
     }
 
     /// Whether a device other than `device` hangs on this outlet, however it writes the number.
-    pub fn is_shared(&self, feed: &Feed, device: &str) -> bool {
+    pub fn is_shared(&self, feed: &PowerFeed, device: &str) -> bool {
         let others = self.devices.iter().filter(|(name, _)| *name != device);
         let outlets = others.flat_map(|(_, entry)| texts(&entry["outlets"]));
         let of_unit = outlets.filter(|name| unit(name) == unit(&feed.name));

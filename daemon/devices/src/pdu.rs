@@ -60,7 +60,7 @@ pub struct Switch {
 
 /// One outlet that a device hangs on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Feed {
+pub struct PowerFeed {
     /// As the device's entry has it: `pdu7:12`.
     pub name: String,
     /// Of the unit, with its port.

@@ -1,6 +1,6 @@
 //! A site's own check or task: its definition, and how its output is read.
 
-use crate::cell::{self, Cell, Fault};
+use crate::cell::{self, Cell, CheckFailureKind};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 use tiebeam_proto::RpcError;
@@ -15,9 +15,9 @@ pub struct Program {
     /// The program and its arguments, with placeholders.
     pub argv: Vec<String>,
     /// Where the program runs.
-    pub on: Place,
+    pub on: RunOn,
     /// The form of its output.
-    pub reads: Form,
+    pub reads: OutputFormat,
     /// Seconds that it may take.
     pub timeout_s: Option<u32>,
     /// The name of the login that it reads on standard input.
@@ -33,7 +33,7 @@ pub struct Program {
 /// Where a program runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Place {
+pub enum RunOn {
     /// On the member that looks.
     #[default]
     Member,
@@ -44,7 +44,7 @@ pub enum Place {
 /// The form of a program's output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Form {
+pub enum OutputFormat {
     /// Exit status 0 to 3, one line, and performance data behind a `|`.
     #[default]
     Nagios,
@@ -73,13 +73,13 @@ impl Program {
         let first = self.argv.first().map_or("", String::as_str);
         let (field, why) = if first.is_empty() || first.contains('{') {
             ("argv", "begin with the program, without a placeholder")
-        } else if self.on == Place::Member && !first.starts_with('/') {
+        } else if self.on == RunOn::Member && !first.starts_with('/') {
             ("argv", "give the program's absolute path, as exec.allow has it")
         } else if !(1..=if self.acts { 86_400 } else { 50 }).contains(&self.seconds()) {
             ("timeout_s", "give 1 to 50 seconds; with `acts: true` up to 86400")
         } else if self.rekeys && !self.acts {
             ("rekeys", "only a program with `acts: true` changes keys")
-        } else if self.on == Place::Device && self.credential.is_some() {
+        } else if self.on == RunOn::Device && self.credential.is_some() {
             ("credential", "only a program with `on: member` gets a credential")
         } else {
             return Ok(());
@@ -88,19 +88,24 @@ impl Program {
     }
 }
 
-impl Form {
+impl OutputFormat {
     /// Reads how a program ended; `status` is `None` after a signal.
     pub fn read(self, status: Option<i32>, output: &str, errors: &str) -> Reading {
         let first = output.lines().next().unwrap_or_default();
         let said = first.split('|').next().filter(|text| !text.is_empty()).unwrap_or(errors);
-        let unreadable = |form: &str| Fault::Failed.because(format!("no {form}: {first}"));
+        let unreadable =
+            |form: &str| CheckFailureKind::Failed.because(format!("no {form}: {first}"));
         let cell = match (self, status) {
-            (Form::Nagios, Some(0)) => cell::ok(),
-            (Form::Nagios, Some(1)) => Err(Fault::Bad.because(format!("warning: {said}"))),
-            (Form::Nagios, Some(2)) => Err(Fault::Bad.because(format!("critical: {said}"))),
-            (Form::Text, Some(0)) => Ok(cell::line(first).into()),
-            (Form::Number, Some(0)) => number(first).ok_or_else(|| unreadable("number")),
-            (Form::Json, Some(0)) => match serde_json::from_str(output) {
+            (OutputFormat::Nagios, Some(0)) => cell::ok(),
+            (OutputFormat::Nagios, Some(1)) => {
+                Err(CheckFailureKind::Bad.because(format!("warning: {said}")))
+            }
+            (OutputFormat::Nagios, Some(2)) => {
+                Err(CheckFailureKind::Bad.because(format!("critical: {said}")))
+            }
+            (OutputFormat::Text, Some(0)) => Ok(cell::line(first).into()),
+            (OutputFormat::Number, Some(0)) => number(first).ok_or_else(|| unreadable("number")),
+            (OutputFormat::Json, Some(0)) => match serde_json::from_str(output) {
                 Ok(Value::Object(members)) => {
                     let flat = members.iter().map(|(key, value)| (cell::line(key), scalar(value)));
                     return (cell::ok(), flat.take(DETAILS_MAX).collect());
@@ -109,11 +114,11 @@ impl Form {
                 Err(_) => Err(unreadable("JSON")),
             },
             (_, Some(status)) => {
-                Err(Fault::Failed.because(format!("exit status {status}: {said}")))
+                Err(CheckFailureKind::Failed.because(format!("exit status {status}: {said}")))
             }
-            (_, None) => Err(Fault::Failed.because("a signal ended the program")),
+            (_, None) => Err(CheckFailureKind::Failed.because("a signal ended the program")),
         };
-        (cell, if self == Form::Nagios { performance_data(output) } else { Map::new() })
+        (cell, if self == OutputFormat::Nagios { performance_data(output) } else { Map::new() })
     }
 }
 
@@ -159,23 +164,26 @@ mod tests {
     #[test]
     fn a_plug_in_is_read_by_status_line_and_performance_data() {
         let output = "DISK low | '/my disk'=2643MB;5;6 x=U\nmore text\n| time=0.25s\nn=-3%";
-        let (cell, details) = Form::Nagios.read(Some(1), output, "");
-        assert_eq!(cell, Err(Fault::Bad.because("warning: DISK low")));
+        let (cell, details) = OutputFormat::Nagios.read(Some(1), output, "");
+        assert_eq!(cell, Err(CheckFailureKind::Bad.because("warning: DISK low")));
         assert_eq!(json!(details), json!({"/my disk": 2643, "time": 0.25, "n": -3}));
     }
 
     #[test]
     fn output_that_is_not_what_it_should_be_is_never_ok() {
         for (form, status, output) in [
-            (Form::Nagios, Some(3), "UNKNOWN"),
-            (Form::Nagios, None, "OK"),
-            (Form::Number, Some(0), "NaN"),
-            (Form::Number, Some(1), "4"),
-            (Form::Json, Some(0), "{"),
+            (OutputFormat::Nagios, Some(3), "UNKNOWN"),
+            (OutputFormat::Nagios, None, "OK"),
+            (OutputFormat::Number, Some(0), "NaN"),
+            (OutputFormat::Number, Some(1), "4"),
+            (OutputFormat::Json, Some(0), "{"),
         ] {
-            assert_eq!(form.read(status, output, "").0.unwrap_err().fault, Fault::Failed);
+            assert_eq!(
+                form.read(status, output, "").0.unwrap_err().fault,
+                CheckFailureKind::Failed
+            );
         }
-        assert_eq!(Form::Number.read(Some(0), " 4\n", "").0, Ok(json!(4)));
-        assert_eq!(Form::Json.read(Some(0), r#"{"a": [1]}"#, "").1["a"], "[1]");
+        assert_eq!(OutputFormat::Number.read(Some(0), " 4\n", "").0, Ok(json!(4)));
+        assert_eq!(OutputFormat::Json.read(Some(0), r#"{"a": [1]}"#, "").1["a"], "[1]");
     }
 }

@@ -4,9 +4,9 @@
 //! writes the difference.
 
 use crate::check::{self, Check};
-use crate::entry::{Device, Entry, read_fields};
-use crate::firmware::depot::Volume;
-use crate::order::{Login, Logins};
+use crate::entry::{Device, DeviceEntry, read_fields};
+use crate::firmware::image_requests::RemoteVolume;
+use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
 use crate::program::Program;
 use crate::vcenter::Vcenter;
 use serde::de::DeserializeOwned;
@@ -36,11 +36,11 @@ pub struct Registry {
     /// Rules that name an act for a row.
     pub advice: Section,
     /// With sealed secrets.
-    pub credentials: Logins,
+    pub credentials: DeviceCredentials,
     /// The vCenters that `host` may name.
     pub vcenters: BTreeMap<String, Vcenter>,
     /// Stores of files. They use credentials too.
-    pub volumes: BTreeMap<String, Volume>,
+    pub volumes: BTreeMap<String, RemoteVolume>,
 }
 
 /// The entry of this name, or the refusal with the nearest name.
@@ -85,7 +85,7 @@ impl Registry {
         let values = |section| nodes(section).map(|(name, node)| (name, node.to_value())).collect();
         let credentials = nodes("credentials").map(|(name, node)| {
             let entry = node.to_sealed_value();
-            let login = Login {
+            let login = DeviceCredential {
                 user: node.text("user").unwrap_or_default().to_owned(),
                 // A restore without keys takes the secrets out.
                 secret: sealed_text(&entry["secret"]).unwrap_or_default().to_owned(),
@@ -118,7 +118,7 @@ impl Registry {
         let profile = profile.map(|name| find(&self.profiles, ("profile", "profile"), name));
         let layers = [self.profiles.get(DEFAULT_PROFILE), profile.transpose()?, Some(own)];
         let merge = |below, layer| merge_patch(Some(below), layer);
-        read_fields::<Entry>(&layers.into_iter().flatten().fold(json!({}), merge))?
+        read_fields::<DeviceEntry>(&layers.into_iter().flatten().fold(json!({}), merge))?
             .into_device(name)
     }
 
@@ -159,7 +159,7 @@ impl Registry {
     }
 
     /// The credentials of these names.
-    pub fn logins<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> Logins {
+    pub fn logins<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> DeviceCredentials {
         let found = names.into_iter().filter_map(|name| self.credentials.get_key_value(name));
         found.map(|(name, login)| (name.clone(), login.clone())).collect()
     }

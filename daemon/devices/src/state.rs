@@ -1,6 +1,6 @@
 //! A device's state, from evidence alone: silence is never called off.
 
-use crate::cell::{Cell, Fault};
+use crate::cell::{Cell, CheckFailureKind};
 use serde::{Deserialize, Serialize};
 
 /// The states, worst first.
@@ -23,14 +23,16 @@ pub enum DeviceState {
 /// the survey ended before there was enough evidence.
 pub fn judge(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
     let fault = |cell: &Cell| cell.as_ref().err().map(|miss| miss.fault);
-    let any = |wanted: Fault| signs.iter().any(|sign| fault(sign) == Some(wanted));
+    let any = |wanted: CheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
     let answers = signs.iter().flatten().any(|value| !value.is_null());
     Some(match power.as_ref().ok().and_then(|word| word.as_str()) {
         Some("off") => DeviceState::Off,
-        _ if any(Fault::Late) => return None,
-        _ if answers || any(Fault::Refused) || any(Fault::Changed) => DeviceState::Partly,
-        _ if fault(power) == Some(Fault::Late) => return None,
-        Some("on") if any(Fault::Silent) => DeviceState::Hung,
+        _ if any(CheckFailureKind::Late) => return None,
+        _ if answers || any(CheckFailureKind::Refused) || any(CheckFailureKind::Changed) => {
+            DeviceState::Partly
+        }
+        _ if fault(power) == Some(CheckFailureKind::Late) => return None,
+        Some("on") if any(CheckFailureKind::Silent) => DeviceState::Hung,
         _ => DeviceState::Unknown,
     })
 }
@@ -43,10 +45,10 @@ mod tests {
     #[test]
     fn a_state_needs_evidence() {
         let cell = |word: &str| match word {
-            "silent" => Err(Fault::Silent.because("")),
-            "refused" => Err(Fault::Refused.because("")),
-            "failed" => Err(Fault::Failed.because("")),
-            "late" => Err(Fault::Late.because("")),
+            "silent" => Err(CheckFailureKind::Silent.because("")),
+            "refused" => Err(CheckFailureKind::Refused.because("")),
+            "failed" => Err(CheckFailureKind::Failed.because("")),
+            "late" => Err(CheckFailureKind::Late.because("")),
             word => Ok(word.into()),
         };
         for (echo, ssh, power, state) in [

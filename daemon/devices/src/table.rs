@@ -1,10 +1,10 @@
 //! The table of devices: which columns a call gets, and its flat rows, worst first.
 
-use crate::cell::Fault;
+use crate::cell::CheckFailureKind;
 use crate::check::Check;
 use crate::condition::Condition;
 use crate::entry::Device;
-use crate::order::Finding;
+use crate::probe_protocol::DeviceReport;
 use crate::registry::Registry;
 use crate::state::DeviceState;
 use serde_json::{Map, Value, json};
@@ -156,7 +156,7 @@ impl Query {
     pub fn table(
         &self,
         devices: &[Device],
-        mut findings: BTreeMap<String, Finding>,
+        mut findings: BTreeMap<String, DeviceReport>,
         annotate: impl Fn(&Device, &mut Value),
     ) -> Value {
         let checks = self.checks(devices);
@@ -194,7 +194,7 @@ fn needs_a_look(row: &Value) -> bool {
         || marks.iter().any(|m| slurm.contains(m))
 }
 
-fn row(device: &Device, checks: &[Check], mut finding: Finding) -> Value {
+fn row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Value {
     let mut row: Map<String, Value> = finding.details;
     let (mut why, mut bad) = (Vec::new(), 0);
     for check in checks {
@@ -213,8 +213,8 @@ fn row(device: &Device, checks: &[Check], mut finding: Finding) -> Value {
                 if !why.iter().any(|said: &String| said.ends_with(&miss.why)) {
                     why.push(format!("{check}: {}", miss.why));
                 }
-                bad += usize::from(miss.fault == Fault::Bad);
-                miss.fault.word().into()
+                bad += usize::from(miss.fault == CheckFailureKind::Bad);
+                miss.fault.as_str().into()
             }
         };
         if *check == Check::State {

@@ -2,7 +2,7 @@
 
 use crate::advice::Rule;
 use crate::check::Check;
-use crate::entry::{Device, Entry, OWN_FIELDS, Protocol, check_name, read_fields};
+use crate::entry::{Device, DeviceEntry, OWN_FIELDS, Protocol, check_name, read_fields};
 use crate::pdu::Pdu;
 use crate::program::Program;
 use crate::registry::{Registry, find};
@@ -95,7 +95,7 @@ impl Registry {
         }
     }
 
-    fn check_entry(&self, entry: &Entry) -> Result<(), RpcError> {
+    fn check_entry(&self, entry: &DeviceEntry) -> Result<(), RpcError> {
         entry.check()?;
         entry.host.iter().try_for_each(|host| self.host(host).map(drop))?;
         entry.ladder.iter().try_for_each(|rungs| self.check_ladder(rungs))?;

@@ -1,7 +1,7 @@
 //! A vCenter, and the devices that are its hosts.
 
 use crate::address::Address;
-use crate::entry::{Bmc, Device, Entry, Identity, Pins, Target};
+use crate::entry::{Bmc, Device, DeviceEntry, MachineIdentity, Pins, ProbeTarget};
 use crate::registry::{Registry, find};
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::RpcError;
@@ -26,7 +26,7 @@ pub struct Host {
     /// vCenter's name.
     pub name: String,
     /// UUID and serial number.
-    pub is: Identity,
+    pub is: MachineIdentity,
     /// Whether vCenter reaches the host.
     pub is_connected: bool,
     /// Whether the host is in maintenance mode.
@@ -54,8 +54,8 @@ impl Registry {
         let (address, credential) = (address.or_port(Some(443)), Some(credential));
         let bmc = Some(Bmc { address, credential, ..Bmc::default() });
         let pins = Pins { bmc: pin, ..Pins::default() };
-        let target = Target { name: name.to_owned(), bmc, pins, ..Target::default() };
-        Ok(Device { entry: Entry::default(), target })
+        let target = ProbeTarget { name: name.to_owned(), bmc, pins, ..ProbeTarget::default() };
+        Ok(Device { entry: DeviceEntry::default(), target })
     }
 
     /// The vCenter and the host's name in the field `host`.

@@ -5,8 +5,8 @@
 //! the start: a State of the past has commands open that were given up while the node was away.
 //! Which master asked does not matter to it.
 
-use crate::end::{CommandEnd, CommandResult, CommandState};
-use crate::faults::{Faults, Sound, Step};
+use crate::command_result::{CommandEnd, CommandResult, CommandState};
+use crate::fault_injection::{Faults, NoFaults, SkippableStep};
 use crate::run;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
@@ -21,26 +21,31 @@ const DOUBT_AGAIN_US: u64 = 5_000_000;
 const STOPPED: &str = "the job was stopped";
 
 /// A command, by job and key.
-pub type Name = (u64, String);
+pub type CommandId = (u64, String);
 
 /// Which commands this node tends.
 #[derive(Clone, Debug, Default)]
-pub struct Agent<F = Sound> {
+pub struct Agent<F = NoFaults> {
     faults: F,
     own: u32,
-    tended: BTreeSet<Name>,
+    tracked: BTreeSet<CommandId>,
 }
 
 impl<F: Faults> Agent<F> {
     /// One of the node `own` that tends nothing yet.
     pub fn new(own: u32, faults: F) -> Agent<F> {
-        Agent { faults, own, tended: BTreeSet::new() }
+        Agent { faults, own, tracked: BTreeSet::new() }
     }
 
     /// Commands that State holds open for this node and that nobody looks after yet. `caught_up`
     /// tells whether the node has applied what was committed at its start; `term` is the newest
     /// that it knows.
-    pub fn look(&mut self, state: &State, caught_up: bool, term: u64) -> Vec<Tending<F>> {
+    pub fn untracked_commands(
+        &mut self,
+        state: &State,
+        caught_up: bool,
+        term: u64,
+    ) -> Vec<CommandTracker<F>> {
         let mut found = Vec::new();
         if !caught_up {
             return found;
@@ -48,8 +53,8 @@ impl<F: Faults> Agent<F> {
         for job in state.running.iter().filter_map(|sequence| state.jobs.get(sequence)) {
             for command in job.open_commands().filter(|command| command.node == self.own) {
                 let name = (job.sequence, command.key.clone());
-                if self.tended.insert(name.clone()) {
-                    found.push(Tending {
+                if self.tracked.insert(name.clone()) {
+                    found.push(CommandTracker {
                         faults: self.faults,
                         name,
                         id: job.record.job.to_string(),
@@ -64,8 +69,8 @@ impl<F: Faults> Agent<F> {
         for (job, doubt) in state.doubts.iter().filter(|(_, one)| !one.gone.contains(&self.own)) {
             for (key, _) in doubt.commands.iter().filter(|(_, node)| *node == self.own) {
                 let name = (*job, key.clone());
-                if self.tended.insert(name.clone()) {
-                    found.push(Tending {
+                if self.tracked.insert(name.clone()) {
+                    found.push(CommandTracker {
                         faults: self.faults,
                         name,
                         id: doubt.job.clone(),
@@ -82,9 +87,9 @@ impl<F: Faults> Agent<F> {
 
     /// A command is tended no more. One in doubt stays among the tended: what its journal cannot
     /// tell now it will not tell later.
-    pub fn left(&mut self, tending: &Tending<F>) {
-        if tending.command.is_some() {
-            self.tended.remove(&tending.name);
+    pub fn left(&mut self, tracker: &CommandTracker<F>) {
+        if tracker.command.is_some() {
+            self.tracked.remove(&tracker.name);
         }
     }
 }
@@ -109,21 +114,21 @@ enum Stage {
 
 /// What is to be done for a command.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Do {
-    /// Look where it is: [`Saw::Where`], or [`Saw::Failed`].
+pub enum AgentAction {
+    /// Look where it is: [`ActionResult::Where`], or [`ActionResult::Failed`].
     Ask,
-    /// Start it, journal first: [`Saw::Started`], [`Saw::Unrun`] or [`Saw::Sealed`].
+    /// Start it, journal first: [`ActionResult::Started`], [`ActionResult::Unrun`] or [`ActionResult::Sealed`].
     Start,
-    /// Wait for its end: [`Saw::Ended`], or [`Saw::Failed`].
+    /// Wait for its end: [`ActionResult::Ended`], or [`ActionResult::Failed`].
     Wait,
-    /// See to it that it never runs, if it has not, for this reason: [`Saw::Fenced`], or
-    /// [`Saw::Failed`].
+    /// See to it that it never runs, if it has not, for this reason: [`ActionResult::Fenced`], or
+    /// [`ActionResult::Failed`].
     Fence(String),
-    /// Ask it to end: [`Saw::Done`].
+    /// Ask it to end: [`ActionResult::Done`].
     Stop,
-    /// Tell the cluster how it ended: [`Saw::Told`].
+    /// Tell the cluster how it ended: [`ActionResult::Told`].
     Report(Box<CommandEnded>),
-    /// Wait for so many microseconds: [`Saw::Done`].
+    /// Wait for so many microseconds: [`ActionResult::Done`].
     Rest(u64),
     /// Nothing more.
     Leave,
@@ -131,7 +136,7 @@ pub enum Do {
 
 /// What came of it.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Saw {
+pub enum ActionResult {
     /// It is there.
     Where(CommandState),
     /// It was started, or was under way, or nobody knows.
@@ -154,9 +159,9 @@ pub enum Saw {
 
 /// One command that a node looks after.
 #[derive(Clone, Debug)]
-pub struct Tending<F = Sound> {
+pub struct CommandTracker<F = NoFaults> {
     faults: F,
-    name: Name,
+    name: CommandId,
     id: String,
     node: u32,
     epoch: u64,
@@ -165,9 +170,9 @@ pub struct Tending<F = Sound> {
     stage: Stage,
 }
 
-impl<F: Faults> Tending<F> {
+impl<F: Faults> CommandTracker<F> {
     /// Job and key.
-    pub fn name(&self) -> &Name {
+    pub fn name(&self) -> &CommandId {
         &self.name
     }
 
@@ -187,65 +192,68 @@ impl<F: Faults> Tending<F> {
     }
 
     /// What is to be done now.
-    pub fn next(&self, state: &State) -> Do {
+    pub fn next(&self, state: &State) -> AgentAction {
         match &self.stage {
-            Stage::Ask => Do::Ask,
-            Stage::Start => Do::Start,
-            Stage::Wait | Stage::WaitForEnd => Do::Wait,
-            Stage::Fence => Do::Fence(STOPPED.to_owned()),
-            Stage::Settle(end) => Do::Fence(end.evidence.clone().unwrap_or_default()),
-            Stage::Stop => Do::Stop,
+            Stage::Ask => AgentAction::Ask,
+            Stage::Start => AgentAction::Start,
+            Stage::Wait | Stage::WaitForEnd => AgentAction::Wait,
+            Stage::Fence => AgentAction::Fence(STOPPED.to_owned()),
+            Stage::Settle(end) => AgentAction::Fence(end.evidence.clone().unwrap_or_default()),
+            Stage::Stop => AgentAction::Stop,
             Stage::Report(end) => {
                 let in_doubt = state.doubts.contains_key(&self.name.0);
                 if in_doubt && end.result == CommandResult::Indeterminate {
                     // Only an end that is known ends a doubt.
-                    return Do::Leave;
+                    return AgentAction::Leave;
                 }
                 let (job, key) = self.name.clone();
                 let record = end.record(&key, self.node);
-                Do::Report(Box::new(CommandEnded { job, key, record }))
+                AgentAction::Report(Box::new(CommandEnded { job, key, record }))
             }
-            Stage::Rest(_) => Do::Rest(REPORT_AGAIN_US),
-            Stage::Later if self.is_in_doubt(state) => Do::Rest(DOUBT_AGAIN_US),
-            Stage::Later => Do::Leave,
-            Stage::Over => Do::Leave,
+            Stage::Rest(_) => AgentAction::Rest(REPORT_AGAIN_US),
+            Stage::Later if self.is_in_doubt(state) => AgentAction::Rest(DOUBT_AGAIN_US),
+            Stage::Later => AgentAction::Leave,
+            Stage::Over => AgentAction::Leave,
         }
     }
 
-    /// What came of the last [`Tending::next`].
-    pub fn saw(&mut self, saw: Saw) {
+    /// What came of the last [`CommandTracker::next`].
+    pub fn on_result(&mut self, saw: ActionResult) {
         let none = |result, evidence| Box::new(CommandEnd::without_run(result, evidence));
         let stage = std::mem::replace(&mut self.stage, Stage::Over);
         self.stage = match (stage, saw) {
-            (Stage::Ask, Saw::Where(CommandState::NotStarted)) => Stage::Start,
-            (Stage::Ask, Saw::Where(CommandState::Unknown { .. } | CommandState::Starting))
-                if self.faults.skips(Step::ReadJournal) =>
+            (Stage::Ask, ActionResult::Where(CommandState::NotStarted)) => Stage::Start,
+            (
+                Stage::Ask,
+                ActionResult::Where(CommandState::Unknown { .. } | CommandState::Starting),
+            ) if self.faults.skips(SkippableStep::ReadJournal) => Stage::Start,
+            (Stage::Ask, ActionResult::Where(_)) => Stage::Wait,
+            (Stage::Start, ActionResult::Started) => Stage::Wait,
+            (Stage::Start, ActionResult::Unrun(why))
+                if self.faults.skips(SkippableStep::FenceFirst) =>
             {
-                Stage::Start
-            }
-            (Stage::Ask, Saw::Where(_)) => Stage::Wait,
-            (Stage::Start, Saw::Started) => Stage::Wait,
-            (Stage::Start, Saw::Unrun(why)) if self.faults.skips(Step::FenceFirst) => {
                 Stage::Report(none(CommandResult::Failed, why))
             }
             // Before the report is in the log this process may end; the next one finds the command
             // open, and must not start what was said not to have run.
-            (Stage::Start, Saw::Unrun(why)) => Stage::Settle(none(CommandResult::Failed, why)),
-            (Stage::Start, Saw::Sealed) => {
+            (Stage::Start, ActionResult::Unrun(why)) => {
+                Stage::Settle(none(CommandResult::Failed, why))
+            }
+            (Stage::Start, ActionResult::Sealed) => {
                 let why = "the command cannot be opened with this node's keys".to_owned();
                 Stage::Settle(none(CommandResult::Refused, why))
             }
-            (Stage::Settle(end), Saw::Fenced(true)) => Stage::Report(end),
-            (Stage::Settle(_), Saw::Fenced(false)) => Stage::Wait,
+            (Stage::Settle(end), ActionResult::Fenced(true)) => Stage::Report(end),
+            (Stage::Settle(_), ActionResult::Fenced(false)) => Stage::Wait,
             // No fence, no "not run".
-            (Stage::Settle(end), Saw::Failed(error)) => {
+            (Stage::Settle(end), ActionResult::Failed(error)) => {
                 let why = end.evidence.unwrap_or_default();
                 let why = format!("{why}; and it could not be fenced: {error}");
                 Stage::Report(none(CommandResult::Indeterminate, why))
             }
-            (Stage::Wait | Stage::WaitForEnd, Saw::Ended(mut end)) => {
+            (Stage::Wait | Stage::WaitForEnd, ActionResult::Ended(mut end)) => {
                 let doubt = end.result == CommandResult::Indeterminate;
-                if doubt && self.faults.skips(Step::AdmitDoubt) {
+                if doubt && self.faults.skips(SkippableStep::AdmitDoubt) {
                     end.result = CommandResult::Failed;
                 }
                 Stage::Report(end)
@@ -253,12 +261,14 @@ impl<F: Faults> Tending<F> {
             // A failed fence or stop was told to the operator; what the journal says still counts.
             (Stage::Fence, _) => Stage::Stop,
             (Stage::Stop, _) => Stage::WaitForEnd,
-            (Stage::WaitForEnd, Saw::Failed(_)) if self.command.is_none() => Stage::Later,
+            (Stage::WaitForEnd, ActionResult::Failed(_)) if self.command.is_none() => Stage::Later,
             (Stage::Later, _) => Stage::Fence,
-            (Stage::Report(end), Saw::Told(false)) => Stage::Rest(end),
+            (Stage::Report(end), ActionResult::Told(false)) => Stage::Rest(end),
             (Stage::Report(_), _) => Stage::Over,
             (Stage::Rest(end), _) => Stage::Report(end),
-            (_, Saw::Failed(why)) => Stage::Report(none(CommandResult::Indeterminate, why)),
+            (_, ActionResult::Failed(why)) => {
+                Stage::Report(none(CommandResult::Indeterminate, why))
+            }
             (stage, _) => stage,
         };
     }
@@ -266,7 +276,7 @@ impl<F: Faults> Tending<F> {
     /// Whether the command is to be stopped: its job is gone, cancelled or past its deadline, and
     /// its end is not known yet.
     pub fn is_to_stop(&self, state: &State, clock_us: u64) -> bool {
-        self.can_be_stopped() && run::is_to_stop(state, self.name.0, clock_us)
+        self.can_be_stopped() && run::should_stop(state, self.name.0, clock_us)
     }
 
     /// Whether cancel and deadline end the command. A cycle that was stopped would leave its
@@ -305,9 +315,9 @@ impl<F: Faults> Tending<F> {
 mod tests {
     use super::*;
 
-    fn tending() -> Tending {
-        Tending {
-            faults: Sound,
+    fn tracker() -> CommandTracker {
+        CommandTracker {
+            faults: NoFaults,
             name: (7, "run-n11".to_owned()),
             id: "11.7".to_owned(),
             node: 11,
@@ -321,74 +331,82 @@ mod tests {
         Box::new(CommandEnd::without_run(result, "why".to_owned()))
     }
 
-    fn after(saws: &[Saw]) -> Tending {
-        let mut tending = tending();
-        saws.iter().for_each(|saw| tending.saw(saw.clone()));
-        tending
+    fn after(saws: &[ActionResult]) -> CommandTracker {
+        let mut tracker = tracker();
+        saws.iter().for_each(|saw| tracker.on_result(saw.clone()));
+        tracker
     }
 
-    fn reported(tending: &Tending) -> String {
-        match tending.next(&State::default()) {
-            Do::Report(ended) => ended.record.result,
+    fn reported(tracker: &CommandTracker) -> String {
+        match tracker.next(&State::default()) {
+            AgentAction::Report(ended) => ended.record.result,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
     fn only_what_nothing_has_run_of_is_started() {
-        let next = |at| after(&[Saw::Where(at)]).next(&State::default());
-        assert_eq!(next(CommandState::NotStarted), Do::Start);
-        assert_eq!(next(CommandState::Starting), Do::Wait);
-        assert_eq!(next(CommandState::Running), Do::Wait);
-        assert_eq!(next(CommandState::Unknown { evidence: String::new() }), Do::Wait);
-        assert_eq!(next(CommandState::Refused { why: String::new() }), Do::Wait);
+        let next = |at| after(&[ActionResult::Where(at)]).next(&State::default());
+        assert_eq!(next(CommandState::NotStarted), AgentAction::Start);
+        assert_eq!(next(CommandState::Starting), AgentAction::Wait);
+        assert_eq!(next(CommandState::Running), AgentAction::Wait);
+        assert_eq!(next(CommandState::Unknown { evidence: String::new() }), AgentAction::Wait);
+        assert_eq!(next(CommandState::Refused { why: String::new() }), AgentAction::Wait);
     }
 
     #[test]
     fn what_cannot_be_looked_at_is_not_called_failed() {
-        let failed = || Saw::Failed("the disk is gone".to_owned());
-        let not_started = || Saw::Where(CommandState::NotStarted);
+        let failed = || ActionResult::Failed("the disk is gone".to_owned());
+        let not_started = || ActionResult::Where(CommandState::NotStarted);
         assert_eq!(reported(&after(&[failed()])), "indeterminate");
-        let waits = [not_started(), Saw::Started, failed()];
+        let waits = [not_started(), ActionResult::Started, failed()];
         assert_eq!(reported(&after(&waits)), "indeterminate");
     }
 
     #[test]
     fn what_could_not_be_started_is_fenced_before_that_is_told() {
-        let unrun =
-            || after(&[Saw::Where(CommandState::NotStarted), Saw::Unrun("no room".to_owned())]);
-        assert_eq!(unrun().next(&State::default()), Do::Fence("no room".to_owned()));
-        let then = |saw| {
-            let mut tending = unrun();
-            tending.saw(saw);
-            tending
+        let unrun = || {
+            after(&[
+                ActionResult::Where(CommandState::NotStarted),
+                ActionResult::Unrun("no room".to_owned()),
+            ])
         };
-        assert_eq!(reported(&then(Saw::Fenced(true))), "failed");
-        assert_eq!(reported(&then(Saw::Failed("no room".to_owned()))), "indeterminate");
-        assert_eq!(then(Saw::Fenced(false)).next(&State::default()), Do::Wait, "it runs");
-        let sealed = after(&[Saw::Where(CommandState::NotStarted), Saw::Sealed]);
-        assert!(matches!(sealed.next(&State::default()), Do::Fence(_)));
+        assert_eq!(unrun().next(&State::default()), AgentAction::Fence("no room".to_owned()));
+        let then = |saw| {
+            let mut tracker = unrun();
+            tracker.on_result(saw);
+            tracker
+        };
+        assert_eq!(reported(&then(ActionResult::Fenced(true))), "failed");
+        assert_eq!(reported(&then(ActionResult::Failed("no room".to_owned()))), "indeterminate");
+        assert_eq!(
+            then(ActionResult::Fenced(false)).next(&State::default()),
+            AgentAction::Wait,
+            "it runs"
+        );
+        let sealed = after(&[ActionResult::Where(CommandState::NotStarted), ActionResult::Sealed]);
+        assert!(matches!(sealed.next(&State::default()), AgentAction::Fence(_)));
     }
 
     #[test]
     fn a_report_is_made_until_the_log_has_it() {
         let state = State::default();
-        let mut tending = after(&[Saw::Where(CommandState::Running)]);
-        tending.saw(Saw::Ended(end(CommandResult::Ok)));
+        let mut tracker = after(&[ActionResult::Where(CommandState::Running)]);
+        tracker.on_result(ActionResult::Ended(end(CommandResult::Ok)));
         for _ in 0..3 {
-            assert_eq!(reported(&tending), "ok");
-            tending.saw(Saw::Told(false));
-            assert_eq!(tending.next(&state), Do::Rest(REPORT_AGAIN_US));
-            tending.saw(Saw::Done);
+            assert_eq!(reported(&tracker), "ok");
+            tracker.on_result(ActionResult::Told(false));
+            assert_eq!(tracker.next(&state), AgentAction::Rest(REPORT_AGAIN_US));
+            tracker.on_result(ActionResult::Done);
         }
-        tending.saw(Saw::Told(true));
-        assert_eq!(tending.next(&state), Do::Leave);
+        tracker.on_result(ActionResult::Told(true));
+        assert_eq!(tracker.next(&state), AgentAction::Leave);
     }
 
     #[test]
     fn a_doubt_whose_fence_failed_is_looked_at_again() {
         let mut state = State::default();
-        let doubt = tiebeam_core::state::Doubt {
+        let doubt = tiebeam_core::state::InDoubtLocks {
             job: "11.7".to_owned(),
             locks: Vec::new(),
             commands: vec![("run-n11".to_owned(), 11)],
@@ -397,44 +415,48 @@ mod tests {
             record_from: 1,
         };
         state.doubts.insert(7, doubt);
-        let mut agent = Agent::new(11, Sound);
-        let mut found = agent.look(&state, true, 3);
-        let mut tending = found.pop().expect("it is in doubt");
-        let no_room = || Saw::Failed("no room for the line".to_owned());
+        let mut agent = Agent::new(11, NoFaults);
+        let mut found = agent.untracked_commands(&state, true, 3);
+        let mut tracker = found.pop().expect("it is in doubt");
+        let no_room = || ActionResult::Failed("no room for the line".to_owned());
         for _ in 0..3 {
-            assert_eq!(tending.next(&state), Do::Fence(STOPPED.to_owned()));
-            tending.saw(no_room());
-            assert_eq!(tending.next(&state), Do::Stop);
-            tending.saw(Saw::Done);
-            assert_eq!(tending.next(&state), Do::Wait);
-            tending.saw(Saw::Failed("it was not started on this node".to_owned()));
-            assert_eq!(tending.next(&state), Do::Rest(DOUBT_AGAIN_US));
-            assert!(tending.can_be_left(), "a node that stops does not wait for it");
-            assert_eq!(tending.next(&State::default()), Do::Leave, "nobody asks any more");
-            tending.saw(Saw::Done);
+            assert_eq!(tracker.next(&state), AgentAction::Fence(STOPPED.to_owned()));
+            tracker.on_result(no_room());
+            assert_eq!(tracker.next(&state), AgentAction::Stop);
+            tracker.on_result(ActionResult::Done);
+            assert_eq!(tracker.next(&state), AgentAction::Wait);
+            tracker.on_result(ActionResult::Failed("it was not started on this node".to_owned()));
+            assert_eq!(tracker.next(&state), AgentAction::Rest(DOUBT_AGAIN_US));
+            assert!(tracker.can_be_left(), "a node that stops does not wait for it");
+            assert_eq!(tracker.next(&State::default()), AgentAction::Leave, "nobody asks any more");
+            tracker.on_result(ActionResult::Done);
         }
-        tending.saw(Saw::Fenced(true));
-        tending.saw(Saw::Done);
-        tending.saw(Saw::Ended(end(CommandResult::Refused)));
-        assert_eq!(reported(&tending), "refused");
-        let mut lost = tending.clone();
+        tracker.on_result(ActionResult::Fenced(true));
+        tracker.on_result(ActionResult::Done);
+        tracker.on_result(ActionResult::Ended(end(CommandResult::Refused)));
+        assert_eq!(reported(&tracker), "refused");
+        let mut lost = tracker.clone();
         lost.stage = Stage::Report(end(CommandResult::Indeterminate));
-        assert_eq!(lost.next(&state), Do::Leave, "what the journal does not know stays so");
+        assert_eq!(
+            lost.next(&state),
+            AgentAction::Leave,
+            "what the journal does not know stays so"
+        );
     }
 
     #[test]
     fn whoever_gives_up_fences_first_and_then_looks_how_it_ended() {
         let state = State::default();
-        let mut tending = after(&[Saw::Where(CommandState::NotStarted)]);
-        assert!(tending.is_to_stop(&state, 0), "its job is gone");
-        tending.stop();
-        assert!(!tending.is_to_stop(&state, 0), "it is being stopped");
-        assert_eq!(tending.next(&state), Do::Fence(STOPPED.to_owned()));
-        tending.saw(Saw::Failed("no room for the line".to_owned()));
-        assert_eq!(tending.next(&state), Do::Stop);
-        tending.saw(Saw::Done);
-        assert_eq!(tending.next(&state), Do::Wait);
-        tending.saw(Saw::Ended(end(CommandResult::Refused)));
-        assert_eq!(reported(&tending), "refused");
+        let mut tracker = after(&[ActionResult::Where(CommandState::NotStarted)]);
+        assert!(tracker.is_to_stop(&state, 0), "its job is gone");
+        tracker.stop();
+        assert!(!tracker.is_to_stop(&state, 0), "it is being stopped");
+        assert_eq!(tracker.next(&state), AgentAction::Fence(STOPPED.to_owned()));
+        tracker.on_result(ActionResult::Failed("no room for the line".to_owned()));
+        assert_eq!(tracker.next(&state), AgentAction::Stop);
+        tracker.on_result(ActionResult::Done);
+        assert_eq!(tracker.next(&state), AgentAction::Wait);
+        tracker.on_result(ActionResult::Ended(end(CommandResult::Refused)));
+        assert_eq!(reported(&tracker), "refused");
     }
 }

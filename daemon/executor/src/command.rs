@@ -1,13 +1,13 @@
 //! What a job's function is told of a command that it asks for: a command is named by its key and
 //! the digest of its arguments, and what is recorded of it comes back at once.
 
-use crate::Office;
-use crate::run::Told;
+use crate::Leadership;
+use crate::run::ProposalOutcome;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::effect::Answer;
-pub use tiebeam_core::job::Refusal;
+use tiebeam_core::effect::ApplyResult;
+pub use tiebeam_core::job::CommandRefusal;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::record::CommandRecord;
 
@@ -17,7 +17,7 @@ const INTEND_AGAIN_US: u64 = 50_000;
 
 /// What is to be done for a function that asks for a command.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Ask {
+pub enum CommandAction {
     /// It ended; this is its record.
     Ended(Box<CommandRecord>),
     /// It has an intent: its end is to be awaited.
@@ -31,7 +31,7 @@ pub enum Ask {
     /// key, for every later run of the function, and then this is asked again.
     GiveUpNode(String),
     /// The function cannot have it.
-    Refused(Refusal),
+    Refused(CommandRefusal),
 }
 
 /// How a master that runs a job sees the node of one of its commands.
@@ -59,40 +59,43 @@ impl Presence {
 /// What a function that asks for the command `key` of this digest gets. `given_up` says that its
 /// job is to stop and that the grace is over: nothing is begun or waited for any more, and the
 /// function comes to its end with what is known of its other commands.
-pub fn ask(
+pub fn next_action(
     state: &State,
     (job, key): (u64, &str),
     digest: &str,
     given_up: bool,
     node: Presence,
-) -> Ask {
-    let indeterminate = |text: &str| Ask::Refused(Refusal::Indeterminate(text.to_owned()));
+) -> CommandAction {
+    let indeterminate =
+        |text: &str| CommandAction::Refused(CommandRefusal::Indeterminate(text.to_owned()));
     let Some(live) = state.jobs.get(&job).filter(|job| !job.has_ended()) else {
         return indeterminate("the job ended before its command did");
     };
     match live.command(key) {
-        None if live.recorded.contains_key(&away_key(key)) => {
-            Ask::Refused(Refusal::NotRun("was offline, and nothing was begun there".to_owned()))
+        None if live.recorded.contains_key(&away_key(key)) => CommandAction::Refused(
+            CommandRefusal::NotRun("was offline, and nothing was begun there".to_owned()),
+        ),
+        None if given_up => {
+            CommandAction::Refused(CommandRefusal::Late("the job is over".to_owned()))
         }
-        None if given_up => Ask::Refused(Refusal::Late("the job is over".to_owned())),
         None => match node {
-            Presence::Online => Ask::Intend,
-            Presence::Offline => Ask::AwaitNode,
-            Presence::StaysAway => Ask::GiveUpNode(away_key(key)),
+            Presence::Online => CommandAction::Intend,
+            Presence::Offline => CommandAction::AwaitNode,
+            Presence::StaysAway => CommandAction::GiveUpNode(away_key(key)),
         },
         Some(known) if known.digest != digest => indeterminate(
             "the job's code changed: a command has other arguments than were recorded",
         ),
         Some(_) => match live.record.commands.iter().find(|record| record.name == key) {
             Some(record) if record.result != "open" => {
-                Ask::Ended(Box::new(CommandRecord::clone(record)))
+                CommandAction::Ended(Box::new(CommandRecord::clone(record)))
             }
             _ if given_up => indeterminate("its node has not said how it ended"),
             _ if node == Presence::StaysAway => {
                 let text = "went offline, and has not said how the command ended";
-                Ask::Refused(Refusal::Silent(text.to_owned()))
+                CommandAction::Refused(CommandRefusal::Silent(text.to_owned()))
             }
-            _ => Ask::Await,
+            _ => CommandAction::Await,
         },
     }
 }
@@ -118,44 +121,51 @@ pub fn unasked(state: &State, job: u64, asked: &BTreeSet<String>) -> Option<Stri
 
 /// What follows from the log's word on an intent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Intended {
-    /// [`ask`] again, after so many microseconds: the command has its intent, or gets it by
+pub enum IntentOutcome {
+    /// [`next_action`] again, after so many microseconds: the command has its intent, or gets it by
     /// another proposal. Apply takes the second one for the first.
     AskIn(u64),
     /// The function cannot have its command.
-    Refused(Refusal),
+    Refused(CommandRefusal),
 }
 
 /// What follows from the log's word on an intent, or on a value that is to be recorded. What nobody
 /// can tell of an intent is no doubt about its job: nothing runs but what State holds.
-pub fn intended(state: &State, job: u64, told: Told<'_>, office: Office) -> Intended {
+pub fn intended(
+    state: &State,
+    job: u64,
+    told: ProposalOutcome<'_>,
+    leadership: Leadership,
+) -> IntentOutcome {
     match told {
-        Told::Answered(Answer::Refused(error)) => {
+        ProposalOutcome::Answered(ApplyResult::Refused(error)) => {
             let live = state.jobs.get(&job);
             let text = error.message.clone();
-            Intended::Refused(match live {
-                _ if error.code == ErrorCode::Forbidden => Refusal::Denied(text),
-                Some(job) if job.cancel.is_some() => Refusal::Cancelled(text),
-                Some(job) if state.clock_us >= job.deadline_us => Refusal::Late(text),
-                _ => Refusal::Indeterminate(text),
+            IntentOutcome::Refused(match live {
+                _ if error.code == ErrorCode::Forbidden => CommandRefusal::Denied(text),
+                Some(job) if job.cancel.is_some() => CommandRefusal::Cancelled(text),
+                Some(job) if state.clock_us >= job.deadline_us => CommandRefusal::Late(text),
+                _ => CommandRefusal::Indeterminate(text),
             })
         }
-        Told::Answered(_) | Told::Unknown => Intended::AskIn(0),
+        ProposalOutcome::Answered(_) | ProposalOutcome::Unknown => IntentOutcome::AskIn(0),
         // The log is full, or leadership is being handed over and may stay.
-        Told::TooBusy | Told::NotMaster if office.leads => Intended::AskIn(INTEND_AGAIN_US),
-        // Nobody's outcome: whoever leads runs the function again.
-        Told::TooBusy | Told::NotMaster => {
-            Intended::Refused(Refusal::Indeterminate("this node is not the master".to_owned()))
+        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.leads => {
+            IntentOutcome::AskIn(INTEND_AGAIN_US)
         }
+        // Nobody's outcome: whoever leads runs the function again.
+        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => IntentOutcome::Refused(
+            CommandRefusal::Indeterminate("this node is not the master".to_owned()),
+        ),
     }
 }
 
 /// What follows from the log's word on the cancel of a job's part: it is proposed again after so
 /// many microseconds. `None` if it is in the log, or another master runs the job and comes here.
-pub fn cancelled(told: Told<'_>, office: Office) -> Option<u64> {
+pub fn cancelled(told: ProposalOutcome<'_>, leadership: Leadership) -> Option<u64> {
     match told {
-        Told::Answered(_) => None,
-        _ => office.leads.then_some(INTEND_AGAIN_US),
+        ProposalOutcome::Answered(_) => None,
+        _ => leadership.leads.then_some(INTEND_AGAIN_US),
     }
 }
 
@@ -163,7 +173,7 @@ pub fn cancelled(told: Told<'_>, office: Office) -> Option<u64> {
 mod tests {
     use super::*;
     use tiebeam_core::fixture::{apply, command_ended, intent, state, submission};
-    use tiebeam_core::proposal::{Body, Intent, Recorded, Schedule};
+    use tiebeam_core::proposal::{Body, Intent, RecordedValue, Schedule};
 
     /// A State in which job 1 runs and has no commands.
     fn running() -> State {
@@ -176,24 +186,28 @@ mod tests {
 
     #[test]
     fn the_cancel_of_a_part_is_proposed_until_it_is_in_the_log() {
-        let leads = Office { leads: true, term: 3 };
-        for told in [Told::TooBusy, Told::NotMaster, Told::Unknown] {
+        let leads = Leadership { leads: true, term: 3 };
+        for told in [ProposalOutcome::TooBusy, ProposalOutcome::NotMaster, ProposalOutcome::Unknown]
+        {
             assert_eq!(cancelled(told, leads), Some(INTEND_AGAIN_US));
-            assert_eq!(cancelled(told, Office::default()), None, "another master's");
+            assert_eq!(cancelled(told, Leadership::default()), None, "another master's");
         }
-        assert_eq!(cancelled(Told::Answered(&Answer::Cancel("stopping")), leads), None);
+        assert_eq!(
+            cancelled(ProposalOutcome::Answered(&ApplyResult::Cancel("stopping")), leads),
+            None
+        );
     }
 
     #[test]
     fn an_intent_of_which_nobody_knows_is_asked_for_again() {
         let state = State::default();
-        let office = Office { leads: true, term: 3 };
-        let told = |told| intended(&state, 7, told, office);
-        assert_eq!(told(Told::Unknown), Intended::AskIn(0));
-        assert_eq!(told(Told::NotMaster), Intended::AskIn(INTEND_AGAIN_US));
-        assert_eq!(told(Told::TooBusy), Intended::AskIn(INTEND_AGAIN_US));
-        let gone = intended(&state, 7, Told::NotMaster, Office::default());
-        assert!(matches!(gone, Intended::Refused(Refusal::Indeterminate(_))));
+        let leadership = Leadership { leads: true, term: 3 };
+        let told = |told| intended(&state, 7, told, leadership);
+        assert_eq!(told(ProposalOutcome::Unknown), IntentOutcome::AskIn(0));
+        assert_eq!(told(ProposalOutcome::NotMaster), IntentOutcome::AskIn(INTEND_AGAIN_US));
+        assert_eq!(told(ProposalOutcome::TooBusy), IntentOutcome::AskIn(INTEND_AGAIN_US));
+        let gone = intended(&state, 7, ProposalOutcome::NotMaster, Leadership::default());
+        assert!(matches!(gone, IntentOutcome::Refused(CommandRefusal::Indeterminate(_))));
     }
 
     #[test]
@@ -201,9 +215,9 @@ mod tests {
         let mut state = running();
         state.clock_us = state.jobs[&1].deadline_us;
         let answer = apply(&mut state, intent(11)).0;
-        let office = Office { leads: true, term: 1 };
-        let next = intended(&state, 1, Told::Answered(&answer), office);
-        assert!(matches!(next, Intended::Refused(Refusal::Late(_))), "{next:?}");
+        let leadership = Leadership { leads: true, term: 1 };
+        let next = intended(&state, 1, ProposalOutcome::Answered(&answer), leadership);
+        assert!(matches!(next, IntentOutcome::Refused(CommandRefusal::Late(_))), "{next:?}");
     }
 
     #[test]
@@ -218,23 +232,26 @@ mod tests {
 
     #[test]
     fn a_job_that_is_gone_has_no_commands() {
-        let asked = ask(&State::default(), (7, "run-n11"), "d", false, Presence::Online);
-        assert!(matches!(asked, Ask::Refused(Refusal::Indeterminate(_))));
+        let asked = next_action(&State::default(), (7, "run-n11"), "d", false, Presence::Online);
+        assert!(matches!(asked, CommandAction::Refused(CommandRefusal::Indeterminate(_))));
     }
 
     #[test]
     fn an_offline_node_gets_no_intent_and_is_given_up_once_for_all() {
         let mut state = running();
-        let asks = |state: &State, node| ask(state, (1, "run-n11"), "d", false, node);
-        assert_eq!(asks(&state, Presence::of(false, 2, 3)), Ask::AwaitNode);
-        let Ask::GiveUpNode(key) = asks(&state, Presence::of(false, 3, 3)) else {
+        let asks = |state: &State, node| next_action(state, (1, "run-n11"), "d", false, node);
+        assert_eq!(asks(&state, Presence::of(false, 2, 3)), CommandAction::AwaitNode);
+        let CommandAction::GiveUpNode(key) = asks(&state, Presence::of(false, 3, 3)) else {
             panic!("it was waited for long enough")
         };
         let value = Value::Null;
-        apply(&mut state, Body::Recorded(Recorded { job: 1, key, value }));
+        apply(&mut state, Body::Recorded(RecordedValue { job: 1, key, value }));
         for node in [Presence::Online, Presence::Offline, Presence::StaysAway] {
             let asked = asks(&state, node);
-            assert!(matches!(asked, Ask::Refused(Refusal::NotRun(_))), "{node:?}: {asked:?}");
+            assert!(
+                matches!(asked, CommandAction::Refused(CommandRefusal::NotRun(_))),
+                "{node:?}: {asked:?}"
+            );
         }
     }
 
@@ -244,28 +261,37 @@ mod tests {
         let Body::Intent(begun) = intent(11) else { panic!("an intent") };
         let (key, digest) = (begun.key.clone(), begun.digest.clone());
         apply(&mut state, Body::Intent(begun));
-        let asks = |state: &State, node| ask(state, (1, &key), &digest, false, node);
-        assert_eq!(asks(&state, Presence::Offline), Ask::Await);
+        let asks = |state: &State, node| next_action(state, (1, &key), &digest, false, node);
+        assert_eq!(asks(&state, Presence::Offline), CommandAction::Await);
         let asked = asks(&state, Presence::StaysAway);
-        assert!(matches!(asked, Ask::Refused(Refusal::Silent(_))), "{asked:?}");
+        assert!(matches!(asked, CommandAction::Refused(CommandRefusal::Silent(_))), "{asked:?}");
         apply(&mut state, command_ended("ok"));
-        assert!(matches!(asks(&state, Presence::StaysAway), Ask::Ended(_)), "it had said so");
+        assert!(
+            matches!(asks(&state, Presence::StaysAway), CommandAction::Ended(_)),
+            "it had said so"
+        );
     }
 
     #[test]
     fn a_function_that_is_given_up_is_told_what_is_known_and_waits_for_nothing() {
         let mut state = running();
         let asks = |state: &State, key: &str, given_up| {
-            ask(state, (1, key), "d", given_up, Presence::Online)
+            next_action(state, (1, key), "d", given_up, Presence::Online)
         };
-        assert_eq!(asks(&state, "run-n11", false), Ask::Intend);
-        assert!(matches!(asks(&state, "run-n11", true), Ask::Refused(Refusal::Late(_))));
+        assert_eq!(asks(&state, "run-n11", false), CommandAction::Intend);
+        assert!(matches!(
+            asks(&state, "run-n11", true),
+            CommandAction::Refused(CommandRefusal::Late(_))
+        ));
         let Body::Intent(first) = intent(11) else { panic!("an intent") };
         let key = first.key.clone();
         apply(&mut state, Body::Intent(Intent { digest: "d".to_owned(), ..first }));
-        assert_eq!(asks(&state, &key, false), Ask::Await);
-        assert!(matches!(asks(&state, &key, true), Ask::Refused(Refusal::Indeterminate(_))));
+        assert_eq!(asks(&state, &key, false), CommandAction::Await);
+        assert!(matches!(
+            asks(&state, &key, true),
+            CommandAction::Refused(CommandRefusal::Indeterminate(_))
+        ));
         apply(&mut state, command_ended("ok"));
-        assert!(matches!(asks(&state, &key, true), Ask::Ended(_)));
+        assert!(matches!(asks(&state, &key, true), CommandAction::Ended(_)));
     }
 }

@@ -1,7 +1,7 @@
 //! Requests to devices have a time, after which they send nothing. So an end that nobody reports
 //! becomes definite by waiting, and no lock stays in doubt.
 
-use crate::run::is_to_stop;
+use crate::run::should_stop;
 use tiebeam_core::State;
 
 /// Requests that one member has under way at most: half of the commands that a member runs.
@@ -11,7 +11,7 @@ const REQUESTS_MAX: usize = 128;
 /// member's own will not do: a member that was cut off applies an old intent as if it were new.
 pub fn left_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
     let open = state.jobs.get(&job).and_then(|job| job.open_commands().find(|one| one.key == key));
-    let wanted = open.filter(|one| one.terms.restores || !is_to_stop(state, job, clock_us));
+    let wanted = open.filter(|one| one.terms.restores || !should_stop(state, job, clock_us));
     wanted.map_or(0, |command| command.deadline_us.saturating_sub(clock_us))
 }
 
@@ -24,7 +24,7 @@ pub fn due_us(state: &State, (job, key): (u64, &str)) -> Option<u64> {
 }
 
 /// Whether a member can take one more request.
-pub fn has_room(state: &State, node: u32) -> bool {
+pub fn has_capacity(state: &State, node: u32) -> bool {
     let open = state.running.iter().flat_map(|job| state.jobs[job].open_commands());
     open.filter(|one| one.node == node && (one.terms.expires || one.terms.counts)).count()
         < REQUESTS_MAX
@@ -35,5 +35,5 @@ pub fn is_at_work(state: &State, job: u64) -> bool {
     let Some(job) = state.jobs.get(&job) else { return false };
     let mut running = state.running.iter().map(|part| &state.jobs[part]);
     job.unsettled_requests().next().is_some()
-        || running.any(|part| part.aim().is_some() && part.part_key(job).is_some())
+        || running.any(|part| part.aim().is_some() && part.child_key(job).is_some())
 }

@@ -10,8 +10,8 @@
 //! program did not run; `void` takes that intent back, `refused` forbids all later ones. `lost`
 //! is the daemon's finding that a shim went without an end.
 
-use crate::end::EndLine;
-use crate::faults::{Faults, Step};
+use crate::command_result::EndLine;
+use crate::fault_injection::{Faults, SkippableStep};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 /// One line of a command's journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "line", rename_all = "lowercase")]
-pub enum Line<P> {
+pub enum JournalLine<P> {
     /// The daemon is about to start a shim.
     Intent {
         /// Names this attempt; only the shim that was given it may begin.
@@ -76,7 +76,7 @@ pub enum Line<P> {
 
 /// What the lines of a journal say together.
 #[derive(Clone, Debug)]
-pub struct Story<P> {
+pub struct JournalSummary<P> {
     /// The attempt that stands: nonce, epoch, digest.
     pub intent: Option<(String, u64, String)>,
     /// The shim, its cgroup and the time it began.
@@ -93,46 +93,46 @@ pub struct Story<P> {
     pub damaged: usize,
 }
 
-impl<P: Serialize + DeserializeOwned> Story<P> {
+impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
     /// Reads a journal's bytes: the story and the length of the part that ends in whole lines.
     /// A last line without its line feed was torn by a crash and counts as never written.
-    pub fn parse(bytes: &[u8]) -> (Story<P>, u64) {
+    pub fn parse(bytes: &[u8]) -> (JournalSummary<P>, u64) {
         let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        let mut story = Story::default();
+        let mut summary = JournalSummary::default();
         for line in bytes.get(..whole).unwrap_or_default().split(|byte| *byte == b'\n') {
             match decode(line) {
                 _ if line.is_empty() => {}
-                Some(line) => story.take(line),
-                None => story.damaged += 1,
+                Some(line) => summary.take(line),
+                None => summary.damaged += 1,
             }
         }
-        (story, whole as u64)
+        (summary, whole as u64)
     }
 
     /// Adds a line.
-    pub fn take(&mut self, line: Line<P>) {
+    pub fn take(&mut self, line: JournalLine<P>) {
         match line {
-            Line::Intent { nonce, epoch, digest, .. } => {
+            JournalLine::Intent { nonce, epoch, digest, .. } => {
                 self.intent = Some((nonce, epoch, digest));
             }
-            Line::Running { shim, cgroup, at_us, .. } => {
+            JournalLine::Running { shim, cgroup, at_us, .. } => {
                 self.running = Some((shim, cgroup, at_us));
             }
-            Line::Spawned { pid } => self.program = Some(pid),
-            Line::Ended(end) => self.ended = Some(end),
-            Line::Void { nonce, .. } => {
+            JournalLine::Spawned { pid } => self.program = Some(pid),
+            JournalLine::Ended(end) => self.ended = Some(end),
+            JournalLine::Void { nonce, .. } => {
                 if self.running.is_none() && self.intent.as_ref().is_some_and(|i| i.0 == nonce) {
                     self.intent = None;
                 }
             }
-            Line::Refused { why, .. } => self.refused = Some(why),
-            Line::Lost { evidence, .. } => self.lost = Some(evidence),
+            JournalLine::Refused { why, .. } => self.refused = Some(why),
+            JournalLine::Lost { evidence, .. } => self.lost = Some(evidence),
         }
     }
 
     /// Whether the shim of the attempt `nonce` may go on to the program.
     pub fn may_begin(&self, nonce: &str, faults: &impl Faults) -> bool {
-        self.awaits(nonce) || faults.skips(Step::ReadJournal)
+        self.awaits(nonce) || faults.skips(SkippableStep::ReadJournal)
     }
 
     /// Whether the attempt `nonce` stands and nothing of it has begun: only then may it be taken
@@ -145,16 +145,16 @@ impl<P: Serialize + DeserializeOwned> Story<P> {
     }
 
     /// What a start of the command with this digest comes to.
-    pub fn admit(&self, digest: &str, faults: &impl Faults) -> Admission {
-        if faults.skips(Step::ReadJournal) {
-            return Admission::Begin;
+    pub fn admit(&self, digest: &str, faults: &impl Faults) -> StartDecision {
+        if faults.skips(SkippableStep::ReadJournal) {
+            return StartDecision::Begin;
         }
         if self.intent.as_ref().is_some_and(|(_, _, known)| known != digest) {
-            return Admission::OtherArguments;
+            return StartDecision::OtherArguments;
         }
         match self.intent.is_none() && self.refused.is_none() && self.damaged == 0 {
-            true => Admission::Begin,
-            false => Admission::Known,
+            true => StartDecision::Begin,
+            false => StartDecision::Known,
         }
     }
 
@@ -178,53 +178,53 @@ impl<P: Serialize + DeserializeOwned> Story<P> {
     }
 
     /// Where the command is; `runs` tells of a shim whether it lives.
-    pub fn standing(&self, runs: impl FnOnce(&P) -> bool) -> Standing<'_> {
+    pub fn status(&self, runs: impl FnOnce(&P) -> bool) -> JournalStatus<'_> {
         if let Some(end) = &self.ended {
-            return Standing::Ended(end);
+            return JournalStatus::Ended(end);
         }
         if let Some(evidence) = &self.lost {
-            return Standing::Unknown(evidence.clone());
+            return JournalStatus::Unknown(evidence.clone());
         }
         if self.damaged > 0 {
             let evidence = format!("{} lines of its journal are damaged", self.damaged);
-            return Standing::Unknown(evidence);
+            return JournalStatus::Unknown(evidence);
         }
         if let Some(why) = &self.refused {
-            return Standing::Refused(why);
+            return JournalStatus::Refused(why);
         }
         match (&self.running, &self.intent) {
-            (Some((shim, ..)), _) if runs(shim) => Standing::Running,
-            (Some(_), _) => Standing::Vanished,
-            (None, Some(_)) => Standing::Starting,
-            (None, None) => Standing::NotStarted,
+            (Some((shim, ..)), _) if runs(shim) => JournalStatus::Running,
+            (Some(_), _) => JournalStatus::Vanished,
+            (None, Some(_)) => JournalStatus::Starting,
+            (None, None) => JournalStatus::NotStarted,
         }
     }
 
     /// What a start that failed comes to: its attempt is `nonce`.
-    pub fn give_back(&self, nonce: &str) -> GivenBack<'_> {
+    pub fn on_failed_start(&self, nonce: &str) -> FailedStart<'_> {
         match (&self.running, &self.refused) {
-            _ if self.awaits(nonce) => GivenBack::Void,
-            (Some(_), _) => GivenBack::Begun,
-            (None, Some(why)) => GivenBack::Refused(why),
-            (None, None) => GivenBack::Gone,
+            _ if self.awaits(nonce) => FailedStart::Void,
+            (Some(_), _) => FailedStart::Begun,
+            (None, Some(why)) => FailedStart::Refused(why),
+            (None, None) => FailedStart::Gone,
         }
     }
 }
 
 /// What a start comes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum StartDecision {
     /// `intent` is written, then a shim is started.
     Begin,
     /// The key was used for a command with other arguments.
     OtherArguments,
-    /// It is under way or over, or never will be: [`Story::standing`] tells.
+    /// It is under way or over, or never will be: [`JournalSummary::status`] tells.
     Known,
 }
 
 /// Where a command is, as its journal and its shim tell.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Standing<'a> {
+pub enum JournalStatus<'a> {
     /// Nothing of it has run; it may be started.
     NotStarted,
     /// A shim was asked to begin and has not yet.
@@ -243,7 +243,7 @@ pub enum Standing<'a> {
 
 /// What a start that failed comes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GivenBack<'a> {
+pub enum FailedStart<'a> {
     /// `void` is written; the start failed.
     Void,
     /// The shim had begun after all.
@@ -258,41 +258,41 @@ pub enum GivenBack<'a> {
 ///
 /// # Errors
 /// The line cannot be written as JSON.
-pub fn encode<P: Serialize>(line: &Line<P>) -> Result<Vec<u8>, serde_json::Error> {
+pub fn encode<P: Serialize>(line: &JournalLine<P>) -> Result<Vec<u8>, serde_json::Error> {
     let json = serde_json::to_string(line)?;
     Ok(format!("{:08x} {json}\n", crc32c::crc32c(json.as_bytes())).into_bytes())
 }
 
-fn decode<P: DeserializeOwned>(line: &[u8]) -> Option<Line<P>> {
+fn decode<P: DeserializeOwned>(line: &[u8]) -> Option<JournalLine<P>> {
     let (sum, json) = std::str::from_utf8(line).ok()?.split_once(' ')?;
     let sum = u32::from_str_radix(sum, 16).ok()?;
     (sum == crc32c::crc32c(json.as_bytes())).then(|| serde_json::from_str(json).ok())?
 }
 
-impl<P> Default for Story<P> {
-    fn default() -> Story<P> {
+impl<P> Default for JournalSummary<P> {
+    fn default() -> JournalSummary<P> {
         let (intent, running, program, ended) = (None, None, None, None);
-        Story { intent, running, program, ended, refused: None, lost: None, damaged: 0 }
+        JournalSummary { intent, running, program, ended, refused: None, lost: None, damaged: 0 }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::Sound;
+    use crate::fault_injection::NoFaults;
 
-    fn intent(nonce: &str) -> Line<u8> {
-        Line::Intent { nonce: nonce.into(), epoch: 3, digest: "d".into(), at_us: 1 }
+    fn intent(nonce: &str) -> JournalLine<u8> {
+        JournalLine::Intent { nonce: nonce.into(), epoch: 3, digest: "d".into(), at_us: 1 }
     }
 
-    fn story(lines: impl IntoIterator<Item = Line<u8>>) -> Story<u8> {
-        let mut story = Story::default();
-        lines.into_iter().for_each(|line| story.take(line));
-        story
+    fn summary(lines: impl IntoIterator<Item = JournalLine<u8>>) -> JournalSummary<u8> {
+        let mut summary = JournalSummary::default();
+        lines.into_iter().for_each(|line| summary.take(line));
+        summary
     }
 
-    fn running(nonce: &str) -> Line<u8> {
-        Line::Running { nonce: nonce.into(), shim: 7, cgroup: None, at_us: 2 }
+    fn running(nonce: &str) -> JournalLine<u8> {
+        JournalLine::Running { nonce: nonce.into(), shim: 7, cgroup: None, at_us: 2 }
     }
 
     #[test]
@@ -300,58 +300,58 @@ mod tests {
         let mut bytes = encode(&intent("a")).unwrap();
         let whole = bytes.len();
         for cut in 0..whole {
-            let (story, length) = Story::<u8>::parse(&bytes[..cut]);
-            assert_eq!((story.intent, story.damaged, length), (None, 0, 0), "{cut}");
+            let (summary, length) = JournalSummary::<u8>::parse(&bytes[..cut]);
+            assert_eq!((summary.intent, summary.damaged, length), (None, 0, 0), "{cut}");
         }
-        assert!(Story::<u8>::parse(&bytes).0.awaits("a"));
+        assert!(JournalSummary::<u8>::parse(&bytes).0.awaits("a"));
         bytes[whole - 4] ^= 1;
-        let (story, _) = Story::<u8>::parse(&bytes);
-        assert_eq!(story.damaged, 1);
-        assert!(!story.awaits("a"));
+        let (summary, _) = JournalSummary::<u8>::parse(&bytes);
+        assert_eq!(summary.damaged, 1);
+        assert!(!summary.awaits("a"));
         // Nobody knows what stood there: it is neither started nor called refused.
-        assert_eq!(story.admit("d", &Sound), Admission::Known);
-        assert!(!story.may_refuse());
+        assert_eq!(summary.admit("d", &NoFaults), StartDecision::Known);
+        assert!(!summary.may_refuse());
     }
 
     #[test]
     fn only_the_attempt_that_stands_may_begin() {
-        let mut story = story([intent("a")]);
-        story.take(Line::Void { nonce: "other".into(), why: String::new() });
-        assert!(story.awaits("a"));
-        story.take(Line::Void { nonce: "a".into(), why: String::new() });
-        assert!(!story.awaits("a"));
-        story.take(intent("b"));
-        assert!(story.awaits("b") && !story.awaits("a"));
-        story.take(Line::Refused { epoch: 4, why: "cancelled".into(), at_us: 2 });
-        assert!(!story.awaits("b"));
+        let mut summary = summary([intent("a")]);
+        summary.take(JournalLine::Void { nonce: "other".into(), why: String::new() });
+        assert!(summary.awaits("a"));
+        summary.take(JournalLine::Void { nonce: "a".into(), why: String::new() });
+        assert!(!summary.awaits("a"));
+        summary.take(intent("b"));
+        assert!(summary.awaits("b") && !summary.awaits("a"));
+        summary.take(JournalLine::Refused { epoch: 4, why: "cancelled".into(), at_us: 2 });
+        assert!(!summary.awaits("b"));
     }
 
     #[test]
     fn what_was_begun_is_not_begun_again() {
-        let begin = |lines: &[Line<u8>]| story(lines.to_vec()).admit("d", &Sound);
-        let void = Line::Void { nonce: "a".into(), why: String::new() };
-        let refused = Line::Refused { epoch: 4, why: String::new(), at_us: 2 };
-        assert_eq!(begin(&[]), Admission::Begin);
-        assert_eq!(begin(&[intent("a")]), Admission::Known);
-        assert_eq!(begin(&[intent("a"), void.clone()]), Admission::Begin);
-        assert_eq!(begin(&[intent("a"), running("a"), void]), Admission::Known);
-        assert_eq!(begin(&[refused]), Admission::Known);
-        let other = story([intent("a")]).admit("another", &Sound);
-        assert_eq!(other, Admission::OtherArguments);
+        let begin = |lines: &[JournalLine<u8>]| summary(lines.to_vec()).admit("d", &NoFaults);
+        let void = JournalLine::Void { nonce: "a".into(), why: String::new() };
+        let refused = JournalLine::Refused { epoch: 4, why: String::new(), at_us: 2 };
+        assert_eq!(begin(&[]), StartDecision::Begin);
+        assert_eq!(begin(&[intent("a")]), StartDecision::Known);
+        assert_eq!(begin(&[intent("a"), void.clone()]), StartDecision::Begin);
+        assert_eq!(begin(&[intent("a"), running("a"), void]), StartDecision::Known);
+        assert_eq!(begin(&[refused]), StartDecision::Known);
+        let other = summary([intent("a")]).admit("another", &NoFaults);
+        assert_eq!(other, StartDecision::OtherArguments);
     }
 
     #[test]
     fn where_a_command_is_follows_from_its_journal_and_its_shim() {
-        let asked = story([intent("a")]);
-        assert_eq!(asked.standing(|_| panic!("there is no shim")), Standing::Starting);
+        let asked = summary([intent("a")]);
+        assert_eq!(asked.status(|_| panic!("there is no shim")), JournalStatus::Starting);
         assert_eq!(asked.orphan(), Some("a"));
         assert!(asked.may_refuse());
-        let begun = story([intent("a"), running("a")]);
-        assert_eq!(begun.standing(|shim| *shim == 7), Standing::Running);
-        assert_eq!(begun.standing(|_| false), Standing::Vanished);
+        let begun = summary([intent("a"), running("a")]);
+        assert_eq!(begun.status(|shim| *shim == 7), JournalStatus::Running);
+        assert_eq!(begun.status(|_| false), JournalStatus::Vanished);
         assert_eq!(begun.orphan(), None);
         assert!(!begun.may_refuse() && begun.may_stop());
-        assert_eq!(begun.give_back("a"), GivenBack::Begun);
-        assert_eq!(asked.give_back("a"), GivenBack::Void);
+        assert_eq!(begun.on_failed_start("a"), FailedStart::Begun);
+        assert_eq!(asked.on_failed_start("a"), FailedStart::Void);
     }
 }

@@ -1,14 +1,14 @@
 //! The function of one job on a master: against which State it runs, when it is to stop, how it
 //! ended, and what becomes of its end in the log.
 //!
-//! Its driver runs the function; all that it has to know is in [`Run`]. What fails because the
+//! Its driver runs the function; all that it has to know is in [`JobDriver`]. What fails because the
 //! master moved is nobody's outcome: whoever leads runs the function again.
 
-use crate::Office;
+use crate::Leadership;
 use crate::agent::REPORT_AGAIN_US;
-use crate::faults::{Faults, Sound, Step};
+use crate::fault_injection::{Faults, NoFaults, SkippableStep};
 use std::sync::Arc;
-use tiebeam_core::effect::Answer;
+use tiebeam_core::effect::ApplyResult;
 use tiebeam_core::proposal::{Finish, Plan};
 use tiebeam_core::{Job, State};
 use tiebeam_proto::limits::REPLANS_MAX;
@@ -28,35 +28,35 @@ const NAMED_MAX: usize = 5;
 
 /// Why a job is to stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stop {
+pub struct StopReason {
     /// How it ends if it does.
     pub outcome: Outcome,
     /// In words.
     pub text: String,
 }
 
-impl Stop {
-    fn cancelled(by: &str) -> Stop {
-        Stop { outcome: Outcome::Cancelled, text: format!("cancelled by {by}") }
+impl StopReason {
+    fn cancelled(by: &str) -> StopReason {
+        StopReason { outcome: Outcome::Cancelled, text: format!("cancelled by {by}") }
     }
 
-    fn late() -> Stop {
-        Stop { outcome: Outcome::Timeout, text: "the job's deadline passed".to_owned() }
+    fn late() -> StopReason {
+        StopReason { outcome: Outcome::Timeout, text: "the job's deadline passed".to_owned() }
     }
 }
 
 /// Whether what a job has begun is to be stopped: the job is gone, was cancelled, or is past its
 /// deadline.
-pub fn is_to_stop(state: &State, job: u64, clock_us: u64) -> bool {
+pub fn should_stop(state: &State, job: u64, clock_us: u64) -> bool {
     let job = state.jobs.get(&job);
     job.is_none_or(|job| job.cancel.is_some() || clock_us >= job.deadline_us)
 }
 
 /// What the log said to a proposal.
 #[derive(Clone, Copy, Debug)]
-pub enum Told<'a> {
+pub enum ProposalOutcome<'a> {
     /// It was applied, with this answer.
-    Answered(&'a Answer),
+    Answered(&'a ApplyResult),
     /// The log took nothing: it is full.
     TooBusy,
     /// This node is not the master: it took nothing, or what it took is known to be lost.
@@ -67,7 +67,7 @@ pub enum Told<'a> {
 
 /// What a run does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum RunAction {
     /// The function runs again, against the newest State.
     Plan,
     /// The end is proposed again after so many microseconds: it is the one thing that the job
@@ -79,7 +79,7 @@ pub enum Next {
 
 /// The clocks of a moment, in microseconds.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub struct ClockReading {
     /// The node's monotonic clock.
     pub now_us: u64,
     /// Cluster time.
@@ -88,7 +88,7 @@ pub struct Moment {
 
 /// The function of one job on this master.
 #[derive(Clone, Debug)]
-pub struct Run<F = Sound> {
+pub struct JobDriver<F = NoFaults> {
     faults: F,
     job: Arc<Job>,
     term: u64,
@@ -100,28 +100,28 @@ pub struct Run<F = Sound> {
     view: Arc<State>,
     attempts: u32,
     /// Why it is being stopped, and since when.
-    stop: Option<(Stop, u64)>,
+    stop: Option<(StopReason, u64)>,
     /// Whether a request to a device may have used up the last grace.
     was_at_work: bool,
 }
 
-impl<F: Faults> Run<F> {
+impl<F: Faults> JobDriver<F> {
     /// Begins to run a job's function on this master. `grace_us` is the time that its commands get
     /// to stop.
     pub fn begin(
         state: &Arc<State>,
         job: &Arc<Job>,
-        (office, moment): (Office, Moment),
+        (leadership, moment): (Leadership, ClockReading),
         executed: Time,
         (grace_us, faults): (u64, F),
-    ) -> Run<F> {
+    ) -> JobDriver<F> {
         // The deadline may lie before this master, or before this daemon.
         let at = |clock_us| moment.now_us.saturating_add(clock_us).saturating_sub(moment.clock_us);
         let last_us = at(job.deadline_us.saturating_add(grace_us));
-        Run {
+        JobDriver {
             faults,
             job: job.clone(),
-            term: office.term,
+            term: leadership.term,
             executed,
             deadline_us: at(job.deadline_us),
             grace_us,
@@ -129,7 +129,7 @@ impl<F: Faults> Run<F> {
             view: base_view(state, job),
             attempts: 0,
             stop: None,
-            was_at_work: job.needs.scope.is_some() || job.is_patient(),
+            was_at_work: job.needs.scope.is_some() || job.deadline_starts_at_run(),
         }
     }
 
@@ -157,13 +157,13 @@ impl<F: Faults> Run<F> {
         if self.stop.is_none() {
             let by = state.jobs.get(&self.job.sequence).and_then(|job| job.cancel.as_deref());
             let late = now_us >= self.deadline_us;
-            let why = by.map(Stop::cancelled).or_else(|| late.then(Stop::late));
+            let why = by.map(StopReason::cancelled).or_else(|| late.then(StopReason::late));
             self.stop = why.map(|why| (why, now_us));
         }
         self.stop.is_some()
     }
 
-    /// When [`Run::is_stopping`] is to be asked at the latest; once it said yes, when the function
+    /// When [`JobDriver::is_stopping`] is to be asked at the latest; once it said yes, when the function
     /// is not waited for any more. On the monotonic clock, in microseconds.
     pub fn patience_us(&self) -> u64 {
         match &self.stop {
@@ -186,14 +186,14 @@ impl<F: Faults> Run<F> {
 
     /// The end of a job whose function did not end within the grace.
     pub fn abandoned(&self, state: &State) -> Plan {
-        let why = self.stop.as_ref().map_or_else(Stop::late, |(why, _)| why.clone());
+        let why = self.stop.as_ref().map_or_else(StopReason::late, |(why, _)| why.clone());
         let plan = Plan::ended(self.view.revision, why.outcome, why.text);
         self.ended(state, self.patience_us(), plan)
     }
 
     /// The job's end, by what its function came to at this time of the monotonic clock.
     pub fn ended(&self, state: &State, now_us: u64, mut plan: Plan) -> Plan {
-        if self.faults.skips(Step::SendReads) {
+        if self.faults.skips(SkippableStep::SendReads) {
             plan.reads.clear();
         }
         let live = state.jobs.get(&self.job.sequence);
@@ -212,23 +212,23 @@ impl<F: Faults> Run<F> {
             };
         }
         // A BMC writes on after a cancel, and only the job's function knows that.
-        if plan.outcome == Outcome::Indeterminate && self.job.is_patient() {
+        if plan.outcome == Outcome::Indeterminate && self.job.deadline_starts_at_run() {
             return plan;
         }
         let by = live.and_then(|job| job.cancel.as_deref());
         let why = match (&self.stop, by, plan.outcome) {
             (Some((why, _)), ..) => why.clone(),
             // It was cancelled, and failed for it.
-            (None, Some(by), Outcome::Failed) => Stop::cancelled(by),
+            (None, Some(by), Outcome::Failed) => StopReason::cancelled(by),
             (None, None, Outcome::Failed | Outcome::Cancelled) if now_us >= self.deadline_us => {
-                Stop::late()
+                StopReason::late()
             }
             // Nobody cancelled it. A node that stopped a command of it did so because the deadline
             // had passed by its clock; if none did, something else of it was cancelled.
             (None, None, Outcome::Cancelled) if live.is_some_and(|job| job.was_stopped()) => {
-                Stop::late()
+                StopReason::late()
             }
-            (None, None, Outcome::Cancelled) => Stop {
+            (None, None, Outcome::Cancelled) => StopReason {
                 outcome: Outcome::Failed,
                 text: format!("a part of it was cancelled: {}", plan.error.unwrap_or_default()),
             },
@@ -239,26 +239,35 @@ impl<F: Faults> Run<F> {
 
     /// What is proposed, at this wall time; `None` if this node does not lead in the term any more
     /// in which the function began.
-    pub fn finish(&self, office: Office, plan: Plan, finished: Time) -> Option<Finish> {
+    pub fn finish(&self, leadership: Leadership, plan: Plan, finished: Time) -> Option<Finish> {
         let executed = Some(self.executed);
         let job = self.job.sequence;
-        office.holds(self.term).then_some(Finish { job, plan, executed, finished })
+        leadership.holds(self.term).then_some(Finish { job, plan, executed, finished })
     }
 
     /// What follows from the log's word on the end; `newest` is what a new plan is made against.
-    pub fn told(&mut self, told: Told<'_>, office: Office, newest: &Arc<State>) -> Next {
+    pub fn on_proposal_outcome(
+        &mut self,
+        told: ProposalOutcome<'_>,
+        leadership: Leadership,
+        newest: &Arc<State>,
+    ) -> RunAction {
         match told {
-            Told::Answered(Answer::Stale) => {
+            ProposalOutcome::Answered(ApplyResult::Stale) => {
                 self.attempts += 1;
                 // Apply has moved the job's base: another master would begin with the same view.
                 let live = newest.jobs.get(&self.job.sequence);
                 self.view = base_view(newest, live.unwrap_or(&self.job));
-                Next::Plan
+                RunAction::Plan
             }
-            Told::TooBusy => Next::ProposeIn(FINISH_AGAIN_US),
+            ProposalOutcome::TooBusy => RunAction::ProposeIn(FINISH_AGAIN_US),
             // Leadership is being handed over, and may stay.
-            Told::NotMaster if office.holds(self.term) => Next::ProposeIn(FINISH_AGAIN_US),
-            Told::Answered(_) | Told::NotMaster | Told::Unknown => Next::Over,
+            ProposalOutcome::NotMaster if leadership.holds(self.term) => {
+                RunAction::ProposeIn(FINISH_AGAIN_US)
+            }
+            ProposalOutcome::Answered(_)
+            | ProposalOutcome::NotMaster
+            | ProposalOutcome::Unknown => RunAction::Over,
         }
     }
 }
@@ -297,7 +306,7 @@ fn unknown(live: Option<&Arc<Job>>) -> impl Iterator<Item = &Arc<CommandRecord>>
 }
 
 /// How a job that was asked to stop ended: as asked, unless a command's end is not known.
-fn stopped(live: Option<&Arc<Job>>, plan: Plan, why: Stop) -> Plan {
+fn stopped(live: Option<&Arc<Job>>, plan: Plan, why: StopReason) -> Plan {
     let unknown: Vec<_> = unknown(live).collect();
     if !unknown.is_empty() {
         let named = unknown.iter().take(NAMED_MAX);
@@ -319,8 +328,8 @@ mod tests {
     use tiebeam_core::fixture;
     use tiebeam_core::proposal::{Body, Cancel, Read, RunOnce, Schedule, Submission, Write};
 
-    const OFFICE: Office = Office { leads: true, term: 1 };
-    const EARLY: Moment = Moment { now_us: 5, clock_us: 5 };
+    const LEADERSHIP: Leadership = Leadership { leads: true, term: 1 };
+    const EARLY: ClockReading = ClockReading { now_us: 5, clock_us: 5 };
 
     /// A job that acts and has begun a command on node 11.
     fn acting() -> State {
@@ -337,9 +346,15 @@ mod tests {
         fixture::apply(state, fixture::command_ended(result));
     }
 
-    fn begun(state: &State) -> Run {
+    fn begun(state: &State) -> JobDriver {
         let state = Arc::new(state.clone());
-        Run::begin(&state, &state.jobs[&1], (OFFICE, EARLY), Time(2), (STOP_GRACE_US, Sound))
+        JobDriver::begin(
+            &state,
+            &state.jobs[&1],
+            (LEADERSHIP, EARLY),
+            Time(2),
+            (STOP_GRACE_US, NoFaults),
+        )
     }
 
     fn end(state: &State, now_us: u64, outcome: Outcome) -> (Outcome, String) {
@@ -414,9 +429,9 @@ mod tests {
         let state = Arc::new(acting());
         let job = &state.jobs[&1];
         let last_us = |late_us: u64| {
-            let moment = Moment { now_us: 90_000_000, clock_us: job.deadline_us + late_us };
-            let limits = (STOP_GRACE_US, Sound);
-            let mut run = Run::begin(&state, job, (OFFICE, moment), Time(2), limits);
+            let moment = ClockReading { now_us: 90_000_000, clock_us: job.deadline_us + late_us };
+            let limits = (STOP_GRACE_US, NoFaults);
+            let mut run = JobDriver::begin(&state, job, (LEADERSHIP, moment), Time(2), limits);
             assert!(run.is_stopping(&state, moment.now_us));
             run.patience_us() - moment.now_us
         };
@@ -429,10 +444,16 @@ mod tests {
     fn an_end_is_proposed_again_while_leadership_may_stay() {
         let state = acting();
         let newest = Arc::new(state.clone());
-        let told = |office| begun(&state).told(Told::NotMaster, office, &newest);
-        assert_eq!(told(OFFICE), Next::ProposeIn(FINISH_AGAIN_US));
-        assert_eq!(told(Office { leads: false, ..OFFICE }), Next::Over);
-        assert_eq!(told(Office { term: 2, ..OFFICE }), Next::Over, "it was elected anew");
+        let told = |leadership| {
+            begun(&state).on_proposal_outcome(ProposalOutcome::NotMaster, leadership, &newest)
+        };
+        assert_eq!(told(LEADERSHIP), RunAction::ProposeIn(FINISH_AGAIN_US));
+        assert_eq!(told(Leadership { leads: false, ..LEADERSHIP }), RunAction::Over);
+        assert_eq!(
+            told(Leadership { term: 2, ..LEADERSHIP }),
+            RunAction::Over,
+            "it was elected anew"
+        );
     }
 
     #[test]
@@ -451,11 +472,15 @@ mod tests {
         assert_eq!(run.view().revision, 1, "the revision that it was scheduled on");
         let read = Read { path: "app/a".into(), seen: None };
         let plan = Plan { reads: vec![read], error: None, ..Plan::ended(1, Outcome::Ok, "") };
-        let finish = run.finish(OFFICE, plan, Time(4)).expect("it leads");
+        let finish = run.finish(LEADERSHIP, plan, Time(4)).expect("it leads");
         let answer = fixture::apply(&mut state, Body::Finish(Box::new(finish))).0;
         change(&mut state, 2);
-        let next = run.told(Told::Answered(&answer), OFFICE, &Arc::new(state.clone()));
-        assert_eq!((next, state.revision), (Next::Plan, 3));
+        let next = run.on_proposal_outcome(
+            ProposalOutcome::Answered(&answer),
+            LEADERSHIP,
+            &Arc::new(state.clone()),
+        );
+        assert_eq!((next, state.revision), (RunAction::Plan, 3));
         let elsewhere = begun(&state);
         assert_eq!((run.view().revision, elsewhere.view().revision), (2, 2));
         assert_eq!(run.view().config.hash(), elsewhere.view().config.hash());

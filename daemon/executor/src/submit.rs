@@ -4,16 +4,16 @@
 //! Checks are in this order: are kwargs and parameters well formed, may the caller, was the call
 //! made before. A driver brings what is secret or random: nonce, commitments, the seal.
 
-use crate::faults::{Faults, Sound, Step};
+use crate::fault_injection::{Faults, NoFaults, SkippableStep};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tiebeam_core::admit::{self, Kwargs};
-use tiebeam_core::declaration::{Declaration, Params, Secrecy, Way};
-use tiebeam_core::effect::Answer;
+use tiebeam_core::declaration::{Declaration, ExecutionMode, Params, Secrecy};
+use tiebeam_core::deferred::{self, StartCondition};
+use tiebeam_core::effect::ApplyResult;
 use tiebeam_core::lock::{Lock, LockSet};
-use tiebeam_core::proposal::{Needs, Plan, RequestKey, RunOnce, Submission};
-use tiebeam_core::requests::Lookup;
-use tiebeam_core::start::{self, Start};
+use tiebeam_core::proposal::{Plan, RequestKey, RequiredRights, RunOnce, Submission};
+use tiebeam_core::request_ids::Lookup;
 use tiebeam_core::{State, settings};
 use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
@@ -21,7 +21,7 @@ use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};
 
 /// Why a call makes no job.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Declined {
+pub enum AdmissionError {
     /// It is not well formed.
     Malformed(RpcError),
     /// The caller may not, and why.
@@ -30,7 +30,7 @@ pub enum Declined {
 
 /// A call that passed its checks.
 #[derive(Clone)]
-pub struct Admitted<F = Sound> {
+pub struct Admitted<F = NoFaults> {
     /// The job's declaration.
     pub declaration: &'static Declaration,
     /// Its parameters, complete.
@@ -46,7 +46,7 @@ pub struct Admitted<F = Sound> {
     /// When it was admitted.
     pub submitted: Time,
     /// What the caller needs.
-    pub needs: Arc<Needs>,
+    pub needs: Arc<RequiredRights>,
     /// What the job holds while it runs.
     pub locks: Arc<[Lock]>,
     /// What its request id is used for, if it has one.
@@ -56,7 +56,7 @@ pub struct Admitted<F = Sound> {
 
 /// Who calls, and what the driver drew for the call.
 #[derive(Clone, Debug)]
-pub struct Caller {
+pub struct CallContext {
     /// The user.
     pub user: String,
     /// What the record keeps of the request.
@@ -69,7 +69,7 @@ pub struct Caller {
 
 /// A job's parameters as its record shows them.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Shown {
+pub struct RedactedParams {
     /// By name.
     pub parameters: Map<String, Value>,
     /// Whether a commitment is among them, so that the record keeps the nonce.
@@ -80,26 +80,27 @@ pub struct Shown {
 /// one call from another, and nothing of a password in it.
 ///
 /// # Errors
-/// [`Declined`].
+/// [`AdmissionError`].
 pub fn admit<F: Faults>(
     state: &State,
     declaration: &'static Declaration,
-    caller: Caller,
+    caller: CallContext,
     kwargs: Kwargs,
     (needs, digest, faults): (
-        impl FnOnce(&Declaration, &Params) -> Needs,
+        impl FnOnce(&Declaration, &Params) -> RequiredRights,
         impl FnOnce(&Value) -> String,
         F,
     ),
-) -> Result<Admitted<F>, Declined> {
-    admit::check_kwargs(declaration, &kwargs).map_err(Declined::Malformed)?;
+) -> Result<Admitted<F>, AdmissionError> {
+    admit::check_kwargs(declaration, &kwargs).map_err(AdmissionError::Malformed)?;
     if kwargs.not_before.is_some() && state.feature_level < tiebeam_core::level::FIRMWARE {
-        return Err(Declined::Malformed(RpcError::not_in_this_version("not_before")));
+        return Err(AdmissionError::Malformed(RpcError::not_in_this_version("not_before")));
     }
-    let params = admit::check_params(declaration, &kwargs.params).map_err(Declined::Malformed)?;
+    let params =
+        admit::check_params(declaration, &kwargs.params).map_err(AdmissionError::Malformed)?;
     let needs = needs(declaration, &params);
-    let Caller { user, request, nonce, submitted } = caller;
-    state.may(&user, &needs).map_err(|denied| Declined::Denied(denied.to_string()))?;
+    let CallContext { user, request, nonce, submitted } = caller;
+    state.authorize(&user, &needs).map_err(|denied| AdmissionError::Denied(denied.to_string()))?;
     let request = match &kwargs.request_id {
         None => request,
         id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
@@ -109,7 +110,7 @@ pub fn admit<F: Faults>(
     let (needs, locks) = (Arc::new(needs), locks.into());
     let used_for = match kwargs.request_id {
         None => String::new(),
-        Some(_) if faults.skips(Step::DigestCall) => String::new(),
+        Some(_) if faults.skips(SkippableStep::DigestCall) => String::new(),
         Some(_) => {
             let call = [json!(declaration.name), json!(params), json!(kwargs.dry_run)];
             digest(&call.into_iter().chain(kwargs.not_before.map(|time| json!(time))).collect())
@@ -134,7 +135,7 @@ impl<F: Faults> Admitted<F> {
     /// The idempotency key and what it is used for: job name and parameters, in one digest.
     pub fn request_key(&self) -> Option<RequestKey> {
         let key = self.kwargs.request_id.clone()?;
-        if self.faults.skips(Step::SendRequestId) {
+        if self.faults.skips(SkippableStep::SendRequestId) {
             return None;
         }
         Some(RequestKey { key, digest: self.used_for.clone() })
@@ -157,9 +158,9 @@ impl<F: Faults> Admitted<F> {
         &self,
         state: &State,
         commit: impl Fn(&str, &[u8]) -> Result<String, E>,
-    ) -> Result<Shown, E> {
+    ) -> Result<RedactedParams, E> {
         let concealed = (self.declaration.conceal)(state, &self.params);
-        let mut shown = Shown::default();
+        let mut shown = RedactedParams::default();
         for (name, value) in &self.params {
             let param = self.declaration.param(name);
             let value = match param.map_or(Secrecy::Open, |param| param.secrecy) {
@@ -181,7 +182,7 @@ impl<F: Faults> Admitted<F> {
         &self,
         state: &State,
         (master, term): (u32, u64),
-        shown: Shown,
+        shown: RedactedParams,
         inputs: Option<String>,
     ) -> Submission {
         let declaration = self.declaration;
@@ -212,12 +213,12 @@ impl<F: Faults> Admitted<F> {
         }
     }
 
-    fn start(&self, state: &State, deadline_s: u64) -> Option<Start> {
+    fn start(&self, state: &State, deadline_s: u64) -> Option<StartCondition> {
         let (not_before, is_patient) = (self.kwargs.not_before, self.declaration.is_patient);
-        let within_s = self.kwargs.start_within_s.unwrap_or(start::WITHIN_S);
-        let within_us = not_before.map_or(start::TURN_US, |_| within_s * 1_000_000);
+        let within_s = self.kwargs.start_within_s.unwrap_or(deferred::WITHIN_S);
+        let within_us = not_before.map_or(deferred::TURN_US, |_| within_s * 1_000_000);
         let lasts_us = deadline_s.saturating_mul(1_000_000);
-        (not_before.is_some() || is_patient).then_some(Start {
+        (not_before.is_some() || is_patient).then_some(StartCondition {
             not_before,
             within_us,
             lasts_us,
@@ -233,7 +234,7 @@ impl<F: Faults> Admitted<F> {
         mut plan: Plan,
         (scheduled, finished): (Time, Time),
     ) -> RunOnce {
-        if self.faults.skips(Step::SendReads) {
+        if self.faults.skips(SkippableStep::SendReads) {
             plan.reads.clear();
         }
         let times = Stages {
@@ -248,21 +249,21 @@ impl<F: Faults> Admitted<F> {
 
     /// Whether the job may be done in one entry: it can be, and nobody holds, awaits or carries a
     /// lock in its way. Then its locks are in flight until they are released.
-    pub fn goes_once(&self, state: &State, flight: &mut Flight) -> bool {
-        self.declaration.way == Way::Once
+    pub fn goes_once(&self, state: &State, inflight_locks: &mut InflightLocks) -> bool {
+        self.declaration.way == ExecutionMode::Once
             && self.kwargs.not_before.is_none()
-            && flight.reserve(state, &self.locks)
+            && inflight_locks.reserve(state, &self.locks)
     }
 }
 
 /// Locks of plans that are on their way into the log: the third part of the master's lock table,
 /// beside what running and waiting jobs hold in State.
 #[derive(Clone, Debug, Default)]
-pub struct Flight {
+pub struct InflightLocks {
     locks: LockSet,
 }
 
-impl Flight {
+impl InflightLocks {
     /// Reserves `locks`, unless somebody holds, awaits or carries one that conflicts.
     pub fn reserve(&mut self, state: &State, locks: &[Lock]) -> bool {
         if state.has_conflict(locks) || self.locks.conflicts(locks) {
@@ -289,7 +290,7 @@ pub struct Started {
 
 /// What the log said to a job that was proposed.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answered {
+pub enum SubmitOutcome {
     /// It has an id.
     Started(Started),
     /// Its plan looked at what has changed since.
@@ -299,22 +300,22 @@ pub enum Answered {
 }
 
 /// What an answer of the log says to a call.
-pub fn answered(answer: Answer) -> Answered {
+pub fn answered(answer: ApplyResult) -> SubmitOutcome {
     match answer {
-        Answer::Job { id, record } => Answered::Started(Started { id, record }),
-        Answer::Existing { id } => Answered::Started(Started { id, record: None }),
-        Answer::Stale => Answered::Stale,
-        Answer::Refused(error) => Answered::Refused(error),
-        Answer::Done | Answer::Cancel(_) => {
+        ApplyResult::Job { id, record } => SubmitOutcome::Started(Started { id, record }),
+        ApplyResult::Existing { id } => SubmitOutcome::Started(Started { id, record: None }),
+        ApplyResult::Stale => SubmitOutcome::Stale,
+        ApplyResult::Refused(error) => SubmitOutcome::Refused(error),
+        ApplyResult::Done | ApplyResult::Cancel(_) => {
             let text = "the log gave an answer that does not fit";
-            Answered::Refused(RpcError::new(ErrorCode::Internal, text))
+            SubmitOutcome::Refused(RpcError::new(ErrorCode::Internal, text))
         }
     }
 }
 
 /// What a call does whose plan was stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Again {
+pub enum RetryDecision {
     /// It plans once more, against the newest State.
     Plan,
     /// It drops its plan and waits for its locks: another job's came first meanwhile, or its plans
@@ -337,12 +338,12 @@ impl Attempts {
     }
 
     /// The plan was stale; `newest` is the State now.
-    pub fn stale(&mut self, newest: &State, locks: &[Lock]) -> Again {
+    pub fn stale(&mut self, newest: &State, locks: &[Lock]) -> RetryDecision {
         if self.0 >= REPLANS_MAX || newest.has_conflict(locks) {
-            return Again::Queue;
+            return RetryDecision::Queue;
         }
         self.0 += 1;
-        Again::Plan
+        RetryDecision::Plan
     }
 }
 
@@ -352,12 +353,12 @@ mod tests {
 
     #[test]
     fn what_is_in_flight_is_in_the_way_until_it_is_released() {
-        let (state, mut flight) = (State::default(), Flight::default());
+        let (state, mut inflight_locks) = (State::default(), InflightLocks::default());
         let (one, other) = ([Lock::write("a")], [Lock::read("a"), Lock::write("b")]);
-        assert!(flight.reserve(&state, &one));
-        assert!(!flight.reserve(&state, &other));
-        flight.release(&one);
-        assert!(flight.reserve(&state, &other));
+        assert!(inflight_locks.reserve(&state, &one));
+        assert!(!inflight_locks.reserve(&state, &other));
+        inflight_locks.release(&one);
+        assert!(inflight_locks.reserve(&state, &other));
     }
 
     #[test]
@@ -365,19 +366,19 @@ mod tests {
         let (state, mut attempts) = (State::default(), Attempts::default());
         for _ in 0..REPLANS_MAX {
             assert!(attempts.conflict(1).is_none());
-            assert_eq!(attempts.stale(&state, &[]), Again::Plan);
+            assert_eq!(attempts.stale(&state, &[]), RetryDecision::Plan);
         }
         let plan = attempts.conflict(1).unwrap();
         assert_eq!(plan.outcome, Outcome::Conflict);
-        assert_eq!(attempts.stale(&state, &[]), Again::Queue);
+        assert_eq!(attempts.stale(&state, &[]), RetryDecision::Queue);
     }
 
     #[test]
     fn an_answer_that_does_not_fit_is_an_error_and_no_job() {
-        let existing = Answer::Existing { id: "11.4".to_owned() };
+        let existing = ApplyResult::Existing { id: "11.4".to_owned() };
         let started = Started { id: "11.4".to_owned(), record: None };
-        assert_eq!(answered(existing), Answered::Started(started));
-        assert_eq!(answered(Answer::Stale), Answered::Stale);
-        assert!(matches!(answered(Answer::Done), Answered::Refused(_)));
+        assert_eq!(answered(existing), SubmitOutcome::Started(started));
+        assert_eq!(answered(ApplyResult::Stale), SubmitOutcome::Stale);
+        assert!(matches!(answered(ApplyResult::Done), SubmitOutcome::Refused(_)));
     }
 }

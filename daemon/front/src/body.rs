@@ -4,7 +4,7 @@
 //! together within the admission's bound. A body that is not wanted (an answer that comes before
 //! it) is still drained within bounds: some HTTP/2 clients fail if the answer overtakes the body.
 
-use super::admission::{Admission, BodyCharge};
+use super::connection_limits::{BodyPermit, ConnectionLimits};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
 use http::request::Parts;
 use http::{HeaderMap, Version};
@@ -27,7 +27,7 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 pub struct Charged {
     /// The bytes.
     pub bytes: Vec<u8>,
-    _charge: BodyCharge,
+    _charge: BodyPermit,
 }
 
 /// Why a body was not read.
@@ -71,7 +71,7 @@ pub async fn read(
     body: &mut Incoming,
     parts: &mut Parts,
     max: usize,
-    admission: &Arc<Admission>,
+    admission: &Arc<ConnectionLimits>,
 ) -> Result<Charged, BodyError> {
     let length = announced(&parts.headers).unwrap_or(0);
     if length > max {

@@ -3,10 +3,10 @@
 //! requests.
 
 use super::Shared;
-use super::activity::{Activity, Watched};
 use super::drain::IDLE_WHILE_DRAINING;
 use super::http;
-use super::seam::{ClientCertificate, Source};
+use super::idle::{Activity, TrackedStream};
+use super::service::{ClientCertificate, Source};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -136,7 +136,7 @@ where
     let timers = connection.shared.timers;
     let head_limit = (version == Version::Http1).then_some(timers.head);
     let activity = Activity::new(timers.idle, head_limit);
-    let io = TokioIo::new(Watched::new(stream, Arc::clone(&activity)));
+    let io = TokioIo::new(TrackedStream::new(stream, Arc::clone(&activity)));
     let stop = connection.shared.drain.stop().clone();
     let requests = Arc::clone(&activity);
     let service = service_fn(move |request| {

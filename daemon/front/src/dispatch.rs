@@ -5,10 +5,10 @@
 //! node answers them. A panic in a call ends that call alone.
 
 use super::Shared;
-use super::answer::AnswerBody;
 use super::connection::Connection;
 use super::open_calls::Charge;
-use super::seam::{Call, Caller, MethodClass, Source};
+use super::response::ResponseBody;
+use super::service::{Call, Caller, MethodClass, Source};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde_json::{Map, Value, json};
@@ -161,7 +161,7 @@ impl Context {
     }
 
     /// Counts the body of the request's answer until the client has read it.
-    pub fn charge_body(&self, body: &mut AnswerBody) {
+    pub fn charge_body(&self, body: &mut ResponseBody) {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner).clear();
         if let Some(charge) = self.shared.admission.open_calls.charge(self.user(), body.len()) {
             body.hold(charge);

@@ -64,7 +64,7 @@ impl HandshakeError {
 
 /// A stream with TLS on, and what is known of its other end.
 #[derive(Debug)]
-pub struct Secured {
+pub struct TlsConnection {
     /// The stream.
     pub stream: TlsStream<TcpStream>,
     /// The version of HTTP to speak.
@@ -77,15 +77,15 @@ pub struct Secured {
 
 /// What came of a stream.
 #[derive(Debug)]
-pub enum Arrival {
+pub enum HandshakeOutcome {
     /// A client.
-    Client(Box<Secured>),
+    Client(Box<TlsConnection>),
     /// A peer; the door has it.
     Peer,
 }
 
 /// Takes connections of other members (ALPN [`ALPN_PEER`]). The daemon's peer channel is one.
-pub trait PeerDoor: Send + Sync + 'static {
+pub trait PeerAcceptor: Send + Sync + 'static {
     /// Takes the connection over and returns at once. Everything is up to the door from here on:
     /// certificates, limits, its end.
     fn enter(&self, hello: StartHandshake<TcpStream>, address: SocketAddr);
@@ -103,7 +103,7 @@ pub async fn handshake(
     tls: &TlsState,
     shared: &Arc<Shared>,
     has_place: bool,
-) -> Result<Arrival, HandshakeError> {
+) -> Result<HandshakeOutcome, HandshakeError> {
     let all = async {
         // Silent connections wait here without a turn: they take none from those that speak.
         let mut first = [0];
@@ -118,15 +118,15 @@ pub async fn handshake(
         // Without a door the client configuration does not offer it: the peer gets the alert
         // `no_application_protocol` and knows that this node does not take peers here.
         match shared.peers.get() {
-            Some(door) if offers(&hello, ALPN_PEER) => {
-                door.enter(hello, address);
-                return Ok(Arrival::Peer);
+            Some(acceptor) if offers(&hello, ALPN_PEER) => {
+                acceptor.enter(hello, address);
+                return Ok(HandshakeOutcome::Peer);
             }
             _ if !has_place => return Err(HandshakeError::Full),
             _ => {}
         }
         let _turn = shared.admission.handshake(address.ip()).await;
-        secure(hello, address, tls).await.map(|secured| Arrival::Client(Box::new(secured)))
+        secure(hello, address, tls).await.map(|secured| HandshakeOutcome::Client(Box::new(secured)))
     };
     let limit = if has_place { HANDSHAKE } else { HELLO_WITHOUT_PLACE };
     tokio::time::timeout(limit, all).await.map_err(|_late| HandshakeError::Slow)?
@@ -140,7 +140,7 @@ async fn secure(
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
     tls: &TlsState,
-) -> Result<Secured, HandshakeError> {
+) -> Result<TlsConnection, HandshakeError> {
     let joins = offers(&hello, ALPN_JOIN);
     let stream = hello.into_stream(tls.current(joins)).await.map_err(HandshakeError::Tls)?;
     let (_tcp, session) = stream.get_ref();
@@ -167,7 +167,7 @@ async fn secure(
         client_certificate: certificate.as_ref().map(|read| read.subject.clone()),
     };
     let peer = Peer::Tcp { address, tls: Some(facts), certificate };
-    Ok(Secured { stream, version, role, peer })
+    Ok(TlsConnection { stream, version, role, peer })
 }
 
 fn version_name(version: Option<ProtocolVersion>) -> String {

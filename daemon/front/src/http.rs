@@ -3,21 +3,21 @@
 //! `Origin` and `Host`; then, for a call: no login, 401; the body, read and parsed under its
 //! limits; a call for the master on another node, 302 or 503 with the login not looked at; the
 //! login; the call. Whatever comes before the end of a body drains it. `connection` calls
-//! [`answer()`] once per request.
+//! [`response()`] once per request.
 
-use super::answer::{self, Answer, TIEBEAM_APPLIED};
+use super::api_v1;
 use super::body::{self, BodyError, Charged};
 use super::connection::{Connection, Role};
 use super::console;
 use super::dispatch::Context;
-use super::facade;
-use super::facts::facts;
+use super::health;
 use super::joining;
 use super::login::{Claim, challenge, claim};
 use super::message::Message;
 use super::origin;
-use super::probes;
-use super::seam::{Caller, ClientCertificate, Credentials, LoginError, MethodClass, Place};
+use super::request_facts::facts;
+use super::response::{self, HttpResponse, TIEBEAM_APPLIED};
+use super::service::{Caller, ClientCertificate, Credentials, LoginError, MethodClass, Routing};
 use super::ws;
 use http::header::{HeaderValue, ORIGIN};
 use http::request::Parts;
@@ -59,7 +59,7 @@ impl Endpoint {
             "/health/live" => Endpoint::Live,
             "/health/ready" => Endpoint::Ready,
             "/metrics" => Endpoint::Metrics,
-            _ if facade::covers(path) => Endpoint::Facade(facade::methods(path)),
+            _ if api_v1::covers(path) => Endpoint::Facade(api_v1::methods(path)),
             console::RPC => Endpoint::ConsoleRpc,
             _ => Endpoint::Console(console::methods(path)?),
         })
@@ -81,13 +81,13 @@ impl Endpoint {
 }
 
 /// Answers one request.
-pub async fn answer(connection: &Arc<Connection>, request: Request<Incoming>) -> Answer {
+pub async fn answer(connection: &Arc<Connection>, request: Request<Incoming>) -> HttpResponse {
     let origin = request.headers().get(ORIGIN).cloned();
     let is_head = request.method() == Method::HEAD;
     let (parts, body) = request.into_parts();
     let service = connection.shared.service.as_ref();
     let mut answer = match origin::check(&parts, service, !connection.peer.is_unix()) {
-        Err(refusal) => refused(&parts, body, answer::forbidden(refusal.line())).await,
+        Err(refusal) => refused(&parts, body, response::forbidden(refusal.line())).await,
         Ok(()) => {
             let mut answer = endpoint(connection, parts, body).await;
             if let Some(origin) = origin {
@@ -103,12 +103,16 @@ pub async fn answer(connection: &Arc<Connection>, request: Request<Incoming>) ->
 }
 
 /// An answer that does not wait for the body's end still drains it.
-pub(super) async fn refused(parts: &Parts, mut body: Incoming, answer: Answer) -> Answer {
+pub(super) async fn refused(
+    parts: &Parts,
+    mut body: Incoming,
+    answer: HttpResponse,
+) -> HttpResponse {
     body::drain(&mut body, &parts.headers).await;
     answer
 }
 
-async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) -> Answer {
+async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) -> HttpResponse {
     let has_console = || connection.shared.service.console_cookie().is_some();
     let found = Endpoint::of(parts.uri.path())
         .filter(|found| {
@@ -117,11 +121,11 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
         .filter(|found| connection.role != Role::Metrics || *found == Endpoint::Metrics);
     let Some(found) = found else {
         let line = "not found; calls are POSTed to /rpc2 or /rest";
-        return refused(&parts, body, answer::text(StatusCode::NOT_FOUND, line)).await;
+        return refused(&parts, body, response::text(StatusCode::NOT_FOUND, line)).await;
     };
     if connection.role == Role::Join && found != Endpoint::Join {
         let line = "a client certificate is required here (ssl.cert_verify)";
-        return refused(&parts, body, answer::forbidden(line)).await;
+        return refused(&parts, body, response::forbidden(line)).await;
     }
     if parts.method == Method::OPTIONS
         && parts.headers.contains_key(ORIGIN)
@@ -129,11 +133,11 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
     {
         return origin::preflight(found.methods());
     }
-    if console::is_at_door(&parts) && has_console() {
-        return answer::redirect(console::ROOT);
+    if console::is_browser_at_root(&parts) && has_console() {
+        return response::redirect(console::ROOT);
     }
     if !found.allows(&parts.method) {
-        return refused(&parts, body, answer::wrong_method(found.methods())).await;
+        return refused(&parts, body, response::wrong_method(found.methods())).await;
     }
     let service = connection.shared.service.as_ref();
     match found {
@@ -144,28 +148,28 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
         Endpoint::Console(_) => Box::pin(console::answer(connection, parts, body)).await,
         // No route reads a body.
         Endpoint::Facade(_) => {
-            refused(&parts, body, Box::pin(facade::answer(connection, &parts)).await).await
+            refused(&parts, body, Box::pin(api_v1::answer(connection, &parts)).await).await
         }
         Endpoint::Join => Box::pin(joining::join(connection, parts, body)).await,
         Endpoint::WebSocket => Box::pin(ws::open(connection, parts)).await,
-        Endpoint::Master => probes::master(service, parts.uri.query()),
-        Endpoint::IsMaster => probes::is_master(service).await,
-        Endpoint::Live => probes::health(service.live()),
-        Endpoint::Ready => probes::health(service.ready()),
+        Endpoint::Master => health::master(service, parts.uri.query()),
+        Endpoint::IsMaster => health::is_master(service).await,
+        Endpoint::Live => health::health(service.live()),
+        Endpoint::Ready => health::health(service.ready()),
         Endpoint::Metrics => metrics(connection, &parts).await,
     }
 }
 
-async fn metrics(connection: &Connection, parts: &Parts) -> Answer {
+async fn metrics(connection: &Connection, parts: &Parts) -> HttpResponse {
     let service = connection.shared.service.as_ref();
     if connection.role == Role::Metrics {
-        return probes::metrics(service, None, &parts.headers);
+        return health::metrics(service, None, &parts.headers);
     }
     let Claim::Login(credentials) = claim(&parts.headers, &connection.peer) else {
         return challenge(parts);
     };
     match login(connection, parts, credentials).await {
-        Ok(caller) => probes::metrics(service, Some(&caller), &parts.headers),
+        Ok(caller) => health::metrics(service, Some(&caller), &parts.headers),
         Err(answer) => answer,
     }
 }
@@ -179,14 +183,14 @@ pub(super) async fn login(
     connection: &Connection,
     parts: &Parts,
     credentials: Credentials,
-) -> Result<Arc<Caller>, Answer> {
+) -> Result<Arc<Caller>, HttpResponse> {
     let verified = connection.shared.service.login(credentials, connection.peer.source()).await;
     verified.map_err(|error| match error {
         LoginError::Wrong if connection.peer.is_unix() => {
-            answer::forbidden("this operating system user is no user of the cluster")
+            response::forbidden("this operating system user is no user of the cluster")
         }
         LoginError::Wrong => challenge(parts),
-        LoginError::NoMaster => answer::unavailable(&error.to_string()),
+        LoginError::NoMaster => response::unavailable(&error.to_string()),
     })
 }
 
@@ -197,24 +201,24 @@ pub(super) fn elsewhere(
     parts: &Parts,
     class: MethodClass,
     scheme: &str,
-) -> Option<Answer> {
+) -> Option<HttpResponse> {
     if class != MethodClass::Master {
         return None;
     }
     let service = &connection.shared.service;
     match service.place() {
-        Place::Here => None,
-        Place::NoMaster if !service.finds_master() => Some(answer::no_master()),
+        Routing::Here => None,
+        Routing::NoMaster if !service.finds_master() => Some(response::no_master()),
         _ if connection.peer.is_unix()
             || service.forwards()
             || parts.uri.path() == console::RPC =>
         {
             None
         }
-        Place::NoMaster => Some(answer::no_master()),
-        Place::Master { address } => {
+        Routing::NoMaster => Some(response::no_master()),
+        Routing::Master { address } => {
             let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
-            Some(answer::redirect(&format!("{scheme}://{address}{path}")))
+            Some(response::redirect(&format!("{scheme}://{address}{path}")))
         }
     }
 }
@@ -224,9 +228,9 @@ async fn call(
     mut parts: Parts,
     mut body: Incoming,
     endpoint: Endpoint,
-) -> Answer {
+) -> HttpResponse {
     if let Some(encoding) = body::encoding(&parts.headers) {
-        return refused(&parts, body, answer::encoded(encoding)).await;
+        return refused(&parts, body, response::encoded(encoding)).await;
     }
     let claim = match endpoint {
         Endpoint::ConsoleRpc => console::claim(&parts.headers, connection.shared.service.as_ref()),
@@ -244,7 +248,7 @@ async fn call(
     let (message, bytes) = match (read, &claim) {
         (Ok(charged), _) => (parse(&charged, endpoint, connection), charged.bytes.len()),
         // Of a body for which there was no room nobody knows whether it was a login.
-        (Err(BodyError::Withheld), _) => return answer::expectation_failed(),
+        (Err(BodyError::Withheld), _) => return response::expectation_failed(),
         (Err(BodyError::TooLarge | BodyError::Slow | BodyError::Broken(_)), Claim::None) => {
             return refused(&parts, body, challenge(&parts)).await;
         }
@@ -287,16 +291,21 @@ fn parse(body: &Charged, endpoint: Endpoint, connection: &Connection) -> Message
 }
 
 /// The answer to a body that was not read; `max` is its limit.
-pub(super) async fn unread(parts: &Parts, body: Incoming, error: &BodyError, max: usize) -> Answer {
+pub(super) async fn unread(
+    parts: &Parts,
+    body: Incoming,
+    error: &BodyError,
+    max: usize,
+) -> HttpResponse {
     match error {
         BodyError::TooLarge => {
             let line = format!("a body has at most {max} bytes");
-            refused(parts, body, answer::text(StatusCode::PAYLOAD_TOO_LARGE, line)).await
+            refused(parts, body, response::text(StatusCode::PAYLOAD_TOO_LARGE, line)).await
         }
-        BodyError::Crowded => refused(parts, body, answer::unavailable("too busy")).await,
-        BodyError::Withheld => answer::expectation_failed(),
+        BodyError::Crowded => refused(parts, body, response::unavailable("too busy")).await,
+        BodyError::Withheld => response::expectation_failed(),
         BodyError::Slow | BodyError::Broken(_) => {
-            answer::text(StatusCode::BAD_REQUEST, error.to_string())
+            response::text(StatusCode::BAD_REQUEST, error.to_string())
         }
     }
 }
@@ -308,7 +317,7 @@ async fn run(
     class: MethodClass,
     caller: Option<Arc<Caller>>,
     bytes: usize,
-) -> Answer {
+) -> HttpResponse {
     let shared = &connection.shared;
     let service = &shared.service;
     let (peer, node_id) = (&connection.peer, service.node_id());
@@ -319,7 +328,7 @@ async fn run(
     match every {
         // Nothing was proposed: the master may have moved while the call was looked at.
         Some(ErrorCode::NoMaster) => elsewhere(connection, parts, MethodClass::Master, "https")
-            .unwrap_or_else(answer::no_master),
+            .unwrap_or_else(response::no_master),
         Some(ErrorCode::LoginRequired) => challenge(parts),
         _ => {
             if class != MethodClass::Master {

@@ -4,12 +4,12 @@
 //! alone, so that wrong tokens are counted and slowed down in one place; any other node says where
 //! that is. Called by `http`.
 
-use super::answer::{self, Answer};
 use super::body;
 use super::connection::Connection;
-use super::facts::facts;
 use super::http::{refused, unread};
-use super::seam::{JoinCall, Place};
+use super::request_facts::facts;
+use super::response::{self, HttpResponse};
+use super::service::{JoinCall, Routing};
 use http::request::Parts;
 use hyper::body::Incoming;
 use std::sync::Arc;
@@ -19,13 +19,17 @@ use zeroize::Zeroizing;
 const BODY_BYTES_MAX: usize = 16 << 10;
 
 /// Answers one request to join.
-pub async fn join(connection: &Arc<Connection>, mut parts: Parts, mut body: Incoming) -> Answer {
+pub async fn join(
+    connection: &Arc<Connection>,
+    mut parts: Parts,
+    mut body: Incoming,
+) -> HttpResponse {
     let shared = &connection.shared;
     match shared.service.place() {
-        Place::Here => {}
-        Place::NoMaster => return refused(&parts, body, answer::no_master()).await,
-        Place::Master { address } => {
-            let there = answer::redirect(&format!("https://{address}/join"));
+        Routing::Here => {}
+        Routing::NoMaster => return refused(&parts, body, response::no_master()).await,
+        Routing::Master { address } => {
+            let there = response::redirect(&format!("https://{address}/join"));
             return refused(&parts, body, there).await;
         }
     }
@@ -43,5 +47,5 @@ pub async fn join(connection: &Arc<Connection>, mut parts: Parts, mut body: Inco
         stop: shared.drain.stop().clone(),
     };
     let (status, value) = shared.service.join(call).await;
-    answer::json(status, &value)
+    response::json(status, &value)
 }

@@ -5,8 +5,8 @@
 //! a batch run at the same time; a batch over its limit is refused whole. Used by `http` and `ws`,
 //! which differ in how one call is run.
 
-use super::answer;
-use super::table::{Answered, refusal};
+use super::method_table::{MethodReply, refusal};
+use super::response;
 use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use std::future::Future;
@@ -18,16 +18,16 @@ use tiebeam_proto::{ErrorCode, Params, RpcError};
 #[derive(Debug)]
 pub enum Message {
     /// One call, alone.
-    Single(Member),
+    Single(BatchItem),
     /// A batch with at least one member.
-    Batch(Vec<Member>),
+    Batch(Vec<BatchItem>),
     /// No call at all: one error under the id null.
     Refused(RpcError),
 }
 
 /// One call of a message.
 #[derive(Debug)]
-pub struct Member {
+pub struct BatchItem {
     /// The id to answer under; `None` makes it a notification.
     pub id: Option<Value>,
     /// The call, or what is wrong with it.
@@ -84,23 +84,23 @@ fn message(value: Value) -> Message {
 }
 
 /// One call from its value.
-pub fn member(value: Value) -> Member {
+pub fn member(value: Value) -> BatchItem {
     let wrong = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     let Value::Object(mut call) = value else {
-        return Member { id: Some(Value::Null), call: wrong("a call is an object") };
+        return BatchItem { id: Some(Value::Null), call: wrong("a call is an object") };
     };
     let id = match call.remove("id") {
         None => None,
         Some(id @ (Value::Null | Value::Number(_) | Value::String(_))) => Some(id),
         Some(_) => {
             let call = wrong("an id is a string, a number or null");
-            return Member { id: Some(Value::Null), call };
+            return BatchItem { id: Some(Value::Null), call };
         }
     };
     let call = parts(call);
     // What is no valid call is no notification either: it is answered under the id null.
     let id = if call.is_err() { Some(id.unwrap_or_default()) } else { id };
-    Member { id, call }
+    BatchItem { id, call }
 }
 
 fn parts(mut call: Map<String, Value>) -> Result<(String, Params), RpcError> {
@@ -123,7 +123,7 @@ fn parts(mut call: Map<String, Value>) -> Result<(String, Params), RpcError> {
 impl Message {
     /// The calls that can be run.
     pub fn calls(&self) -> impl Iterator<Item = &(String, Params)> {
-        let members: &[Member] = match self {
+        let members: &[BatchItem] = match self {
             Message::Single(member) => std::slice::from_ref(member),
             Message::Batch(members) => members,
             Message::Refused(_) => &[],
@@ -136,7 +136,7 @@ impl Message {
     pub async fn run<F, R>(self, run: F) -> Reply
     where
         F: Fn(Value, String, Params) -> R,
-        R: Future<Output = Option<Answered>>,
+        R: Future<Output = Option<MethodReply>>,
     {
         match self {
             Message::Refused(error) => reply(Some(refusal(&Value::Null, &error))),
@@ -149,10 +149,10 @@ impl Message {
     }
 }
 
-async fn answer_member<F, R>(member: Member, run: &F) -> Reply
+async fn answer_member<F, R>(member: BatchItem, run: &F) -> Reply
 where
     F: Fn(Value, String, Params) -> R,
-    R: Future<Output = Option<Answered>>,
+    R: Future<Output = Option<MethodReply>>,
 {
     let is_notification = member.id.is_none();
     let id = member.id.unwrap_or_default();
@@ -164,7 +164,7 @@ where
     Reply { json: json.filter(|_text| !is_notification), every }
 }
 
-fn reply(answered: Option<Answered>) -> Reply {
+fn reply(answered: Option<MethodReply>) -> Reply {
     answered.map_or_else(Reply::default, |one| Reply { json: Some(one.json), every: one.code })
 }
 
@@ -175,11 +175,13 @@ fn batch(replies: Vec<Reply>) -> Reply {
     Reply { json: (!texts.is_empty()).then(|| format!("[{}]", texts.join(","))), every }
 }
 
-impl From<Reply> for answer::Answer {
-    fn from(reply: Reply) -> answer::Answer {
+impl From<Reply> for response::HttpResponse {
+    fn from(reply: Reply) -> response::HttpResponse {
         match reply.json {
-            Some(json) => answer::with_body(http::StatusCode::OK, answer::JSON, json.into_bytes()),
-            None => answer::no_content(),
+            Some(json) => {
+                response::with_body(http::StatusCode::OK, response::JSON, json.into_bytes())
+            }
+            None => response::no_content(),
         }
     }
 }
@@ -192,7 +194,7 @@ mod tests {
     async fn what_was_done_is_not_sent_on_with_the_rest_of_its_batch() {
         let run = |id: Value, method: String, _params: Params| async move {
             Some(match method.as_str() {
-                "done" => Answered { json: "done".to_owned(), code: None },
+                "done" => MethodReply { json: "done".to_owned(), code: None },
                 _ => refusal(&id, &RpcError::new(ErrorCode::NoMaster, "not here")),
             })
         };

@@ -4,36 +4,36 @@
 //! `handshake` does TLS by `tls`; `connection` runs hyper with the timers of `activity`; `http`
 //! checks `origin`, `login` and `body` in a fixed order; `message` picks the protocol, one
 //! of `jsonrpc`, `xmlrpc` and `rest`; beside them are `ws`, the `facade` and the `probes`.
-//! `dispatch` and `table` bring the call to [`seam::Service`]; `facts` says what its record keeps;
+//! `dispatch` and `table` bring the call to [`service::Service`]; `facts` says what its record keeps;
 //! `answer` makes the response. `drain` ends all of it. Connections of other members go to the
 //! peers' door, after the ClientHello and before anything else.
 //!
 //! The front knows nothing of State, jobs or passwords, reads no file but its socket, and never
 //! panics on a request.
 
-pub mod activity;
-pub mod admission;
-pub mod answer;
+mod api_v1;
 pub mod body;
 pub mod connection;
+pub mod connection_limits;
 pub mod console;
 pub mod dispatch;
 pub mod drain;
-mod facade;
-pub mod facts;
 pub mod handshake;
+pub mod health;
 pub mod http;
+pub mod idle;
 pub mod joining;
 mod jsonrpc;
 pub mod listen;
 pub mod login;
 pub mod message;
+pub mod method_table;
 pub mod open_calls;
 mod origin;
-pub mod probes;
+pub mod request_facts;
+pub mod response;
 pub mod rest;
-pub mod seam;
-pub mod table;
+pub mod service;
 pub mod tls;
 pub mod unix;
 pub mod ws;
@@ -42,15 +42,15 @@ pub mod xmlrpc;
 #[cfg(test)]
 mod tests;
 
-use admission::Admission;
 use connection::Timers;
+use connection_limits::ConnectionLimits;
 use drain::Drain;
-use handshake::PeerDoor;
-use seam::{MethodClass, Service};
+use handshake::PeerAcceptor;
+use method_table::MethodTable;
+use service::{MethodClass, Service};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use table::Table;
 use tls::TlsState;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -60,9 +60,9 @@ pub struct Shared {
     /// The rest of the daemon.
     pub service: Arc<dyn Service>,
     /// The methods.
-    pub table: Table,
+    pub table: MethodTable,
     /// Places for connections, handshakes and bodies.
-    pub admission: Arc<Admission>,
+    pub admission: Arc<ConnectionLimits>,
     /// The end.
     pub drain: Drain,
     /// How long a connection may wait.
@@ -70,7 +70,7 @@ pub struct Shared {
     /// Numbers of `/ws` sessions given out.
     pub sessions: AtomicUsize,
     /// Where peers go; empty while this front takes clients only.
-    pub peers: OnceLock<Arc<dyn PeerDoor>>,
+    pub peers: OnceLock<Arc<dyn PeerAcceptor>>,
 }
 
 impl Shared {
@@ -148,11 +148,11 @@ impl Front {
     ///
     /// As [`Front::new`].
     pub fn with_timers(service: Arc<dyn Service>, timers: Timers) -> Result<Front, FrontError> {
-        let table = Table::new(&service.methods()).map_err(FrontError::Methods)?;
+        let table = MethodTable::new(&service.methods()).map_err(FrontError::Methods)?;
         let shared = Shared {
             service,
             table,
-            admission: Admission::new(),
+            admission: ConnectionLimits::new(),
             drain: Drain::new(),
             timers,
             sessions: AtomicUsize::new(0),
@@ -163,8 +163,8 @@ impl Front {
 
     /// Takes connections of other members on all TLS listeners and hands them to `door`, which the
     /// drain does not wait for. The first door stays.
-    pub fn open_to_peers(&self, door: Arc<dyn PeerDoor>) {
-        if self.shared.peers.set(door).is_err() {
+    pub fn open_to_peers(&self, acceptor: Arc<dyn PeerAcceptor>) {
+        if self.shared.peers.set(acceptor).is_err() {
             tracing::debug!("the front takes peers already");
         }
     }
@@ -205,7 +205,7 @@ impl Front {
     }
 
     /// Stops: listeners close, idle connections close, open requests are answered; calls that wait
-    /// see [`seam::Call::stop`]. Returns when the last connection is gone.
+    /// see [`service::Call::stop`]. Returns when the last connection is gone.
     pub async fn drain(&self) {
         self.shared.drain.finish().await;
     }

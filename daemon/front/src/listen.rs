@@ -5,7 +5,7 @@
 
 use super::Shared;
 use super::connection::{Connection, Peer, Role, Version, serve};
-use super::handshake::{Arrival, HandshakeError, Secured, handshake};
+use super::handshake::{HandshakeError, HandshakeOutcome, TlsConnection, handshake};
 use super::tls::TlsState;
 use std::io;
 use std::net::SocketAddr;
@@ -123,8 +123,8 @@ async fn serve_tls(
         arrival = handshake(stream, address, tls, &shared, has_place) => arrival,
     };
     match (arrival, place) {
-        (Ok(Arrival::Client(secured)), Place::Client(permit)) => {
-            let Secured { stream, version, role, peer } = *secured;
+        (Ok(HandshakeOutcome::Client(secured)), Place::Client(permit)) => {
+            let TlsConnection { stream, version, role, peer } = *secured;
             let connection = Connection { shared, peer, role, permit };
             serve(stream, version, Arc::new(connection)).await;
         }

@@ -1,13 +1,13 @@
 //! Reading a request's claim: `Authorization`, else the client certificate, else the socket's peer.
 //!
-//! Nothing is verified here; [`super::seam::Service::login`] does that. A header that is not
+//! Nothing is verified here; [`super::service::Service::login`] does that. A header that is not
 //! understood is a claim that cannot be true, not the absence of one. Who is refused is told how to
 //! log in by [`challenge`].
 
-use super::answer::{self, Answer};
 use super::connection::Peer;
 use super::origin;
-use super::seam::Credentials;
+use super::response::{self, HttpResponse};
+use super::service::Credentials;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
@@ -73,10 +73,10 @@ fn text(bytes: &[u8]) -> Zeroizing<String> {
 
 /// The answer to a wrong or missing login. It names the charset of a login (RFC 7617), but not to
 /// Perl's LWP: that takes the bytes of a password for characters then, and encodes them again.
-pub fn challenge(parts: &Parts) -> Answer {
+pub fn challenge(parts: &Parts) -> HttpResponse {
     let agent = parts.headers.get(USER_AGENT).map_or(&b""[..], |agent| agent.as_bytes());
     let is_perl = agent.starts_with(b"libwww-perl") || agent.starts_with(b"RPC::XML");
-    answer::unauthorized(match origin::is_fetch(parts) {
+    response::unauthorized(match origin::is_fetch(parts) {
         true => None,
         false if is_perl => Some("Basic realm=\"tiebeam\""),
         false => Some("Basic realm=\"tiebeam\", charset=\"UTF-8\""),

@@ -2,9 +2,9 @@
 //! may run, run. `http` knows no protocol but through this.
 
 use super::Shared;
-use super::answer::Answer;
 use super::dispatch::{self, Context, is_login};
-use super::seam::MethodClass;
+use super::response::HttpResponse;
+use super::service::MethodClass;
 use super::{jsonrpc, rest, xmlrpc};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params};
@@ -76,7 +76,7 @@ impl Message {
 
     /// Runs every call in it. The error code that all its answers have is returned beside the
     /// answer, because a few codes are answers of HTTP.
-    pub async fn run(self, context: Arc<Context>) -> (Answer, Option<ErrorCode>) {
+    pub async fn run(self, context: Arc<Context>) -> (HttpResponse, Option<ErrorCode>) {
         match self {
             Message::Xml(message) => xmlrpc::run(message, &context).await,
             Message::Rest(message) => message.run(&context).await,

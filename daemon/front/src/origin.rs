@@ -4,9 +4,9 @@
 //! controls can be pointed at this address. Such requests carry `Origin`, `Sec-Fetch-Site` or a
 //! foreign `Host`; they are refused before anything else is looked at. Called by `http` first.
 
-use super::answer::{self, Answer};
-use super::facade::is_visit;
-use super::seam::Service;
+use super::api_v1::is_visit;
+use super::response::{self, HttpResponse};
+use super::service::Service;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     HeaderValue, VARY,
@@ -73,15 +73,15 @@ fn bare_host(authority: &Authority) -> String {
 }
 
 /// Lets a page of an allowed origin read the answer.
-pub fn permit(answer: &mut Answer, origin: HeaderValue) {
+pub fn permit(answer: &mut HttpResponse, origin: HeaderValue) {
     let headers = answer.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(VARY, HeaderValue::from_static("Origin"));
 }
 
 /// The answer to a browser that asks, for a page of an allowed origin, whether it may call.
-pub fn preflight(methods: &'static str) -> Answer {
-    let mut answer = answer::no_content();
+pub fn preflight(methods: &'static str) -> HttpResponse {
+    let mut answer = response::no_content();
     let headers = answer.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(methods));
     let allowed = HeaderValue::from_static("authorization, content-type");

@@ -4,10 +4,10 @@
 //! whose method is the name of a job, run as `job_exec`. Used by `http`.
 
 use super::Shared;
-use super::answer::{self, Answer};
 use super::dispatch::Context;
-use super::jsonrpc::{self, Member};
-use super::table::{Answered, refusal};
+use super::jsonrpc::{self, BatchItem};
+use super::method_table::{MethodReply, refusal};
+use super::response::{self, HttpResponse};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
@@ -33,7 +33,7 @@ pub enum Message {
     /// A method beside its job.
     Bare(Result<(String, Params), RpcError>),
     /// JSON-RPC.
-    Enveloped(Member),
+    Enveloped(BatchItem),
 }
 
 /// Reads a body under the limits; which names are methods and which are jobs decides form 2.
@@ -106,8 +106,8 @@ fn without_job(given: Option<Value>) -> Result<Params, RpcError> {
     }
 }
 
-fn form_2(value: Value, shared: &Shared) -> Member {
-    let Member { id, call } = jsonrpc::member(value);
+fn form_2(value: Value, shared: &Shared) -> BatchItem {
+    let BatchItem { id, call } = jsonrpc::member(value);
     let call = call.and_then(|(name, params)| {
         if shared.is_method(&name) {
             return Ok((name, params));
@@ -123,7 +123,7 @@ fn form_2(value: Value, shared: &Shared) -> Member {
         Ok(("job_exec".to_owned(), Params::Positional(vec![name.into(), kwargs])))
     });
     // Every form-2 request is answered: ConfD's clients wait for it.
-    Member { id: Some(id.unwrap_or_default()), call }
+    BatchItem { id: Some(id.unwrap_or_default()), call }
 }
 
 /// A job's parameters as `kwargs`; an object that already has exactly their form is taken as such.
@@ -154,25 +154,25 @@ impl Message {
     }
 
     /// Runs the call; the error code is returned beside the answer.
-    pub async fn run(self, context: &Context) -> (Answer, Option<ErrorCode>) {
+    pub async fn run(self, context: &Context) -> (HttpResponse, Option<ErrorCode>) {
         match self {
             Message::Bare(call) => {
                 let outcome = run(call, context).await;
                 let code = outcome.as_ref().err().map(|error| error.code);
                 let bare = outcome.unwrap_or_else(|error| json!({"error": error.to_json()}));
-                (answer::json(StatusCode::OK, &bare), code)
+                (response::json(StatusCode::OK, &bare), code)
             }
-            Message::Enveloped(Member { id, call }) => {
+            Message::Enveloped(BatchItem { id, call }) => {
                 let id = id.unwrap_or_default();
                 let answered = match run(call, context).await {
-                    Ok(result) => Answered {
+                    Ok(result) => MethodReply {
                         json: json!({"jsonrpc": "2.0", "id": id, "result": result}).to_string(),
                         code: None,
                     },
                     Err(error) => refusal(&id, &error),
                 };
                 let bytes = answered.json.into_bytes();
-                (answer::with_body(StatusCode::OK, answer::JSON, bytes), answered.code)
+                (response::with_body(StatusCode::OK, response::JSON, bytes), answered.code)
             }
         }
     }

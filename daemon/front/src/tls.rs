@@ -5,7 +5,7 @@
 //! session tickets of an older configuration end with it. This module reads no file and asks no
 //! State: the daemon hands it certificates, keys and the mode.
 
-use super::seam::ClientCertificate;
+use super::service::ClientCertificate;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};

@@ -6,16 +6,16 @@
 //! call means the same here as over HTTP. What jsonrpsee's own server would do otherwise is in
 //! `table`. Called by `http`.
 
-use super::answer::{self, Answer};
 use super::connection::Connection;
 use super::dispatch::{self, Context};
 use super::drain::IDLE_WHILE_DRAINING;
-use super::facts::facts;
 use super::http::{elsewhere, login};
 use super::jsonrpc;
 use super::login::{Claim, challenge, claim};
-use super::seam::{Caller, MethodClass, Place, Standing};
-use super::table::{Answered, Subscriber, login_ended, refusal};
+use super::method_table::{MethodReply, Subscriber, login_ended, refusal};
+use super::request_facts::facts;
+use super::response::{self, HttpResponse};
+use super::service::{Caller, LoginStatus, MethodClass, Routing};
 use http::request::Parts;
 use http::{Request, StatusCode};
 use hyper::upgrade::Upgraded;
@@ -51,7 +51,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(30);
 type Io = Compat<BufWriter<TokioIo<Upgraded>>>;
 
 /// Answers the request for an upgrade; the session then runs by itself.
-pub async fn open(connection: &Arc<Connection>, parts: Parts) -> Answer {
+pub async fn open(connection: &Arc<Connection>, parts: Parts) -> HttpResponse {
     let Claim::Login(credentials) = claim(&parts.headers, &connection.peer) else {
         return challenge(&parts);
     };
@@ -67,13 +67,13 @@ pub async fn open(connection: &Arc<Connection>, parts: Parts) -> Answer {
     let facts = facts("ws", &parts, &connection.peer, node_id, Some(&caller), 0);
     let request = Request::from_parts(parts, ());
     if !is_upgrade_request(&request) {
-        return answer::text(StatusCode::BAD_REQUEST, "/ws is a WebSocket: send an Upgrade");
+        return response::text(StatusCode::BAD_REQUEST, "/ws is a WebSocket: send an Upgrade");
     }
     let mut server = Server::new();
     let accepted = match server.receive_request(&request) {
         Ok(response) => response,
         Err(error) => {
-            return answer::text(StatusCode::BAD_REQUEST, format!("no WebSocket: {error}"));
+            return response::text(StatusCode::BAD_REQUEST, format!("no WebSocket: {error}"));
         }
     };
     let connection = Arc::clone(connection);
@@ -84,7 +84,7 @@ pub async fn open(connection: &Arc<Connection>, parts: Parts) -> Answer {
             Err(error) => tracing::debug!(%error, "the upgrade to a WebSocket failed"),
         }
     });
-    accepted.map(|()| answer::AnswerBody::default())
+    accepted.map(|()| response::ResponseBody::default())
 }
 
 /// What the calls of one session share.
@@ -239,7 +239,7 @@ impl Session {
         id: &Value,
         method: &str,
         params: Params,
-    ) -> Option<Answered> {
+    ) -> Option<MethodReply> {
         if let Err(error) = self.may_call(method, &params) {
             return Some(refusal(id, &error));
         }
@@ -256,7 +256,7 @@ impl Session {
     fn may_call(&self, method: &str, params: &Params) -> Result<(), RpcError> {
         let shared = &self.connection.shared;
         let service = &shared.service;
-        if service.standing(&self.caller) != Standing::Good {
+        if service.status(&self.caller) != LoginStatus::Good {
             return Err(login_ended());
         }
         if dispatch::class(shared, method, params) != MethodClass::Master
@@ -266,9 +266,9 @@ impl Session {
             return Ok(());
         }
         match service.place() {
-            Place::Here => Ok(()),
-            Place::NoMaster => Err(RpcError::new(ErrorCode::NoMaster, "there is no master now")),
-            Place::Master { address } => {
+            Routing::Here => Ok(()),
+            Routing::NoMaster => Err(RpcError::new(ErrorCode::NoMaster, "there is no master now")),
+            Routing::Master { address } => {
                 let error = RpcError::new(ErrorCode::NoMaster, "this node is not the master");
                 Err(error.hint(format!("the master is at wss://{address}/ws")))
             }

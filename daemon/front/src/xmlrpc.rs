@@ -1,8 +1,8 @@
 //! XML-RPC: one call in, a response or a fault out. The codec is `proto`'s; the methods are the
 //! same as JSON-RPC's. Used by `http`.
 
-use super::answer::{self, Answer};
 use super::dispatch::Context;
+use super::response::{self, HttpResponse};
 use http::StatusCode;
 use serde_json::Value;
 use tiebeam_proto::{ErrorCode, Params, RpcError, xml};
@@ -19,7 +19,7 @@ pub fn parse(body: &[u8]) -> Message {
 }
 
 /// Runs the call; faults travel with HTTP 200. The code is returned beside the answer.
-pub async fn run(message: Message, context: &Context) -> (Answer, Option<ErrorCode>) {
+pub async fn run(message: Message, context: &Context) -> (HttpResponse, Option<ErrorCode>) {
     let outcome = match message {
         Ok((method, params)) => context.call(&method, params).await,
         Err(error) => Err(error),
@@ -52,6 +52,6 @@ fn without_nulls(value: Value) -> Value {
     }
 }
 
-fn document(bytes: Vec<u8>) -> Answer {
-    answer::with_body(StatusCode::OK, answer::XML, bytes)
+fn document(bytes: Vec<u8>) -> HttpResponse {
+    response::with_body(StatusCode::OK, response::XML, bytes)
 }

@@ -1,7 +1,7 @@
 //! What a command is, how it ends, and the form in which the daemon hands it to the shim.
 //!
 //! A command has a shape for each who handles it, and none sees more than it needs: the agent gives
-//! a [`CommandStart`] with its [`CommandSpec`], the shim gets an `Order`, and its child, which
+//! a [`CommandStart`] with its [`CommandSpec`], the shim gets an `ShimRequest`, and its child, which
 //! becomes the program, only the `Launch` in it.
 //!
 //! Owns the frame that goes through the shim's standard input. The frame is the only way in which
@@ -14,7 +14,9 @@ use std::{
     io::{self, Read, Write},
     path::PathBuf,
 };
-pub use tiebeam_executor::end::{CommandEnd, CommandResult, CommandState, EndLine, Fence};
+pub use tiebeam_executor::command_result::{
+    CommandEnd, CommandResult, CommandState, EndLine, Fence,
+};
 use zeroize::Zeroizing;
 
 /// Default of [`CommandSpec::output_bytes_max`].
@@ -111,7 +113,7 @@ impl std::fmt::Debug for CommandSpec {
 
 /// Whose choice the program is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Authority {
+pub enum ProgramOrigin {
     /// The caller's (`command_run`): `exec.allow` and `exec.users` decide.
     Caller,
     /// A job's declaration fixes program and arguments (`systemctl start …`): only
@@ -134,7 +136,7 @@ pub struct CommandStart {
     /// error.
     pub digest: String,
     /// Whose choice the program is.
-    pub authority: Authority,
+    pub authority: ProgramOrigin,
     /// What to run.
     pub spec: CommandSpec,
 }
@@ -168,7 +170,7 @@ pub(crate) struct Launch {
 
 /// What the shim needs to know.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Order {
+pub(crate) struct ShimRequest {
     pub launch: Launch,
     pub timeout_us: Option<u64>,
     pub grace_us: u64,

@@ -17,31 +17,31 @@ use tiebeamd_store::durable::{self, sync_names};
 const JOURNAL_BYTES_MAX: u64 = 1 << 20;
 
 /// A line of a journal of this node.
-pub type Line = tiebeam_executor::journal::Line<ProcessMark>;
+pub type JournalLine = tiebeam_executor::journal::JournalLine<ProcessMark>;
 /// What the lines of a journal of this node say together.
-pub type Story = tiebeam_executor::journal::Story<ProcessMark>;
+pub type JournalSummary = tiebeam_executor::journal::JournalSummary<ProcessMark>;
 
 /// The folder of one command.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct CommandDir {
     /// `<journal>/<job>/<key>`.
     pub folder: PathBuf,
 }
 
-impl Place {
+impl CommandDir {
     /// The folder of (`job`, `key`) under `journal`.
     ///
     /// # Errors
     /// [`HostError::BadName`] unless the id is `<number>.<number>` and the key 1 to 64 of
     /// `a-z 0-9 . _ -` and more than dots.
-    pub fn new(journal: &Path, job: &str, key: &str) -> Result<Place, HostError> {
+    pub fn new(journal: &Path, job: &str, key: &str) -> Result<CommandDir, HostError> {
         if !is_job(job) {
             return Err(HostError::BadName { what: "job id", text: clip(job) });
         }
         if !is_key(key) {
             return Err(HostError::BadName { what: "command key", text: clip(key) });
         }
-        Ok(Place { folder: journal.join(job).join(key) })
+        Ok(CommandDir { folder: journal.join(job).join(key) })
     }
 
     /// Makes the folder so that it outlives a power cut. It may exist.
@@ -85,19 +85,19 @@ impl Place {
     }
 
     /// What the shim printed: its panics, nothing else.
-    pub fn shim_words(&self) -> PathBuf {
+    pub fn shim_stderr(&self) -> PathBuf {
         self.folder.join("shim")
     }
 
     /// Reads the story without the lock. What it says may be overtaken at once; only a decision
     /// under [`Journal::lock`] counts.
-    pub fn read(&self) -> Result<Story, HostError> {
+    pub fn read(&self) -> Result<JournalSummary, HostError> {
         let path = self.journal();
         match File::open(&path) {
             Ok(mut file) => {
-                read_story(&mut file).map(|read| read.0).map_err(HostError::file("read", &path))
+                read_summary(&mut file).map(|read| read.0).map_err(HostError::file("read", &path))
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Story::default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(JournalSummary::default()),
             Err(error) => Err(HostError::file("read", &path)(error)),
         }
     }
@@ -111,13 +111,13 @@ pub struct Journal {
     /// Length of the whole lines; what lies behind was torn.
     whole: u64,
     /// What the lines say.
-    pub story: Story,
+    pub summary: JournalSummary,
 }
 
 impl Journal {
     /// Locks and reads the journal of a place, whose folder must exist. Blocks while the other
     /// side writes a line.
-    pub fn lock(place: &Place) -> Result<Journal, HostError> {
+    pub fn lock(place: &CommandDir) -> Result<Journal, HostError> {
         let path = place.journal();
         let mut file = OpenOptions::new()
             .read(true)
@@ -127,13 +127,13 @@ impl Journal {
             .open(&path)
             .map_err(HostError::file("open", &path))?;
         file.lock().map_err(HostError::file("lock", &path))?;
-        let (story, whole) = read_story(&mut file).map_err(HostError::file("read", &path))?;
-        Ok(Journal { file, path, whole, story })
+        let (summary, whole) = read_summary(&mut file).map_err(HostError::file("read", &path))?;
+        Ok(Journal { file, path, whole, summary })
     }
 
     /// Appends a line and syncs it: when this returns it outlives a power cut. After an error
     /// the file is as it was.
-    pub fn append(&mut self, line: Line) -> Result<(), HostError> {
+    pub fn append(&mut self, line: JournalLine) -> Result<(), HostError> {
         self.write(&line).map_err(HostError::file("append to", &self.path))?;
         if let Err(error) = self.sync() {
             // Whoever reads it later would take it for durable.
@@ -153,12 +153,12 @@ impl Journal {
     }
 
     /// Appends a line that outlives this process and the daemon, but not a power cut.
-    pub fn note(&mut self, line: Line) -> Result<(), HostError> {
+    pub fn note(&mut self, line: JournalLine) -> Result<(), HostError> {
         self.write(&line).map_err(HostError::file("append to", &self.path))?;
         self.advance(line)
     }
 
-    fn write(&mut self, line: &Line) -> io::Result<()> {
+    fn write(&mut self, line: &JournalLine) -> io::Result<()> {
         let bytes = tiebeam_executor::journal::encode(line).map_err(io::Error::other)?;
         if self.file.metadata()?.len() != self.whole {
             self.file.set_len(self.whole)?;
@@ -170,19 +170,19 @@ impl Journal {
         Ok(())
     }
 
-    fn advance(&mut self, line: Line) -> Result<(), HostError> {
+    fn advance(&mut self, line: JournalLine) -> Result<(), HostError> {
         let length = self.file.metadata().map_err(HostError::file("read", &self.path))?.len();
         self.whole = length;
-        self.story.take(line);
+        self.summary.take(line);
         Ok(())
     }
 }
 
-fn read_story(file: &mut File) -> io::Result<(Story, u64)> {
+fn read_summary(file: &mut File) -> io::Result<(JournalSummary, u64)> {
     let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(0))?;
     file.take(JOURNAL_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(Story::parse(&bytes))
+    Ok(JournalSummary::parse(&bytes))
 }
 
 /// Makes a folder of mode 0700 whose name outlives a power cut. It may exist.
@@ -230,21 +230,21 @@ fn clip(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn intent(nonce: &str) -> Line {
-        Line::Intent { nonce: nonce.into(), epoch: 3, digest: String::new(), at_us: 1 }
+    fn intent(nonce: &str) -> JournalLine {
+        JournalLine::Intent { nonce: nonce.into(), epoch: 3, digest: String::new(), at_us: 1 }
     }
 
     #[test]
     fn names_that_are_no_safe_folders_are_refused() {
         let journal = Path::new("/j");
         for job in ["", "11", "11.", ".1", "11.1.1", "../1.1", "11.1/..", "a.1", "11.v7", "1 .1"] {
-            assert!(Place::new(journal, job, "k").is_err(), "{job:?}");
+            assert!(CommandDir::new(journal, job, "k").is_err(), "{job:?}");
         }
         let long = "k".repeat(65);
         for key in ["", ".", "..", "...", "a/b", "A", "a b", "a\0", "ä", long.as_str()] {
-            assert!(Place::new(journal, "11.1", key).is_err(), "{key:?}");
+            assert!(CommandDir::new(journal, "11.1", key).is_err(), "{key:?}");
         }
-        let place = Place::new(journal, "11.48213", "node-11.run_2").unwrap();
+        let place = CommandDir::new(journal, "11.48213", "node-11.run_2").unwrap();
         assert_eq!(place.folder, Path::new("/j/11.48213/node-11.run_2"));
     }
 
@@ -253,16 +253,16 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tiebeam-journal-{}", std::process::id()));
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
-        let place = Place::new(&folder, "11.1", "k").unwrap();
+        let place = CommandDir::new(&folder, "11.1", "k").unwrap();
         place.create().unwrap();
         Journal::lock(&place).unwrap().append(intent("a")).unwrap();
         let mut file = OpenOptions::new().append(true).open(place.journal()).unwrap();
         file.write_all(b"0000 {\"line\":\"refu").unwrap();
         let mut journal = Journal::lock(&place).unwrap();
-        assert!(journal.story.awaits("a"));
-        journal.append(Line::Void { nonce: "a".into(), why: "x".into() }).unwrap();
-        let story = place.read().unwrap();
-        assert_eq!((story.intent, story.damaged), (None, 0));
+        assert!(journal.summary.awaits("a"));
+        journal.append(JournalLine::Void { nonce: "a".into(), why: "x".into() }).unwrap();
+        let summary = place.read().unwrap();
+        assert_eq!((summary.intent, summary.damaged), (None, 0));
         fs::remove_dir_all(&folder).unwrap();
     }
 
@@ -271,7 +271,7 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tiebeam-unsynced-{}", std::process::id()));
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
-        let place = Place::new(&folder, "11.1", "k").unwrap();
+        let place = CommandDir::new(&folder, "11.1", "k").unwrap();
         place.create().unwrap();
         let mut journal = Journal::lock(&place).unwrap();
         // What has another name by now cannot be synced.

@@ -8,7 +8,7 @@
 
 use super::{
     command::{Launch, read_frame},
-    journal::Place,
+    journal::CommandDir,
 };
 use nix::{
     sys::{
@@ -33,7 +33,7 @@ const NOT_LAUNCHED: u8 = 127;
 const OOM_SCORE_ADJUST: &str = "500";
 
 /// Becomes the program. Returns only if that failed.
-pub(crate) fn run(place: &Place) -> ExitCode {
+pub(crate) fn run(place: &CommandDir) -> ExitCode {
     let _ = prctl::set_dumpable(false);
     super::shim::close_inherited();
     // What is written there takes the place of a blank line, and needs no new room on the disk.

@@ -22,32 +22,32 @@
 
 mod capture;
 mod command;
+mod command_state;
 mod error;
-mod feed;
 mod journal;
 mod launch;
 pub mod open_files;
 mod policy;
 mod process;
-mod settle;
+mod process_tree;
 mod shim;
 mod start;
+mod stdin;
 #[cfg(test)]
 mod tests;
-mod tree;
 
 pub use capture::EXCERPT_BYTES;
 pub use command::{
-    Authority, CommandEnd, CommandResult, CommandSpec, CommandStart, CommandState, Fence,
-    OUTPUT_BYTES_MAX, STDIN_BYTES_MAX, STOP_GRACE_US,
+    CommandEnd, CommandResult, CommandSpec, CommandStart, CommandState, Fence, OUTPUT_BYTES_MAX,
+    ProgramOrigin, STDIN_BYTES_MAX, STOP_GRACE_US,
 };
 pub use error::HostError;
 pub use policy::ExecPolicy;
 pub use shim::{SHIM_ARGUMENT, shim_main};
-pub use tiebeamd_store::crash::crash_point;
+pub use tiebeamd_store::crash_point::crash_point;
 
 use arc_swap::ArcSwap;
-use journal::{Journal, Line, Place, folders, make_folder};
+use journal::{CommandDir, Journal, JournalLine, folders, make_folder};
 use rustix::process::Signal;
 use std::{
     collections::BTreeSet,
@@ -67,13 +67,13 @@ pub const JOURNAL_AGE_US: i64 = 7 * 24 * 3600 * 1_000_000;
 /// Bytes of one [`Host::tail`].
 pub const TAIL_BYTES: usize = 64 << 10;
 /// How often a shim that has not begun is looked for.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Pause before an attempt is voided again for which the disk had no room.
 const VOID_AGAIN: Duration = Duration::from_secs(1);
 
 /// A command that the journal held when the daemon started.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Found {
+pub struct RecoveredCommand {
     /// The job.
     pub job: String,
     /// The key.
@@ -81,13 +81,13 @@ pub struct Found {
     /// The epoch of the master that had asked; 0 if nobody had.
     pub epoch: u64,
     /// Where it is.
-    pub state: FoundState,
+    pub state: RecoveredState,
 }
 
 /// Where a command was when the daemon started. What an ended one printed is read on demand
 /// ([`Host::wait`]): there may be a week of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FoundState {
+pub enum RecoveredState {
     /// Nothing of it has run; it may be started.
     NotStarted,
     /// Its shim lives: [`Host::wait`] attaches to it.
@@ -105,7 +105,7 @@ pub enum FoundState {
 
 /// New output of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tail {
+pub struct OutputChunk {
     /// The bytes from the offset that was asked for.
     pub bytes: Vec<u8>,
     /// The offset to ask for next.
@@ -143,7 +143,7 @@ impl Host {
         data: &Path,
         shim: PathBuf,
         policy: ExecPolicy,
-    ) -> Result<(Host, Vec<Found>), HostError> {
+    ) -> Result<(Host, Vec<RecoveredCommand>), HostError> {
         // The shim works in another folder.
         let data = &std::path::absolute(data).map_err(HostError::file("resolve", data))?;
         let inner = Inner {
@@ -207,18 +207,18 @@ impl Host {
                     return Ok(CommandEnd::without_run(CommandResult::Refused, why));
                 }
                 CommandState::Unknown { evidence } => {
-                    return self.blocking(move |_| settle::doubt(&place, evidence)).await;
+                    return self.blocking(move |_| command_state::doubt(&place, evidence)).await;
                 }
                 CommandState::NotStarted => {
                     return Err(HostError::NotStarted { job: job.into(), key: key.into() });
                 }
-                CommandState::Starting => tokio::time::sleep(LOOK_EVERY).await,
+                CommandState::Starting => tokio::time::sleep(POLL_INTERVAL).await,
                 CommandState::Running => self.shim_exited(&place).await?,
             }
         }
     }
 
-    async fn shim_exited(&self, place: &Place) -> Result<(), HostError> {
+    async fn shim_exited(&self, place: &CommandDir) -> Result<(), HostError> {
         let Some((shim, ..)) = place.read()?.running else {
             return Ok(());
         };
@@ -240,10 +240,10 @@ impl Host {
         }
     }
 
-    async fn state(&self, place: Place) -> Result<CommandState, HostError> {
+    async fn state(&self, place: CommandDir) -> Result<CommandState, HostError> {
         self.blocking(move |inner| {
             inner.void_again(&place);
-            settle::state(inner, &place)
+            command_state::state(inner, &place)
         })
         .await
     }
@@ -272,20 +272,25 @@ impl Host {
     }
 
     /// New output from an offset on, at most [`TAIL_BYTES`]; nothing if there is none yet.
-    pub async fn tail(&self, job: &str, key: &str, offset: u64) -> Result<Tail, HostError> {
+    pub async fn tail(&self, job: &str, key: &str, offset: u64) -> Result<OutputChunk, HostError> {
         let place = self.place(job, key)?;
         self.blocking(move |inner| {
             let path = inner.output_path(&place, &place.read()?);
             let bytes = capture::read_part(&path, offset, TAIL_BYTES)
                 .map_err(HostError::file("read", &path))?;
-            Ok(Tail { offset: offset + bytes.len() as u64, bytes })
+            Ok(OutputChunk { offset: offset + bytes.len() as u64, bytes })
         })
         .await
     }
 
     /// The newest output, at most `bytes_max` bytes, and the offset at which it ends: all that is
     /// kept of it so far. Nothing if there is none yet.
-    pub async fn newest(&self, job: &str, key: &str, bytes_max: usize) -> Result<Tail, HostError> {
+    pub async fn newest(
+        &self,
+        job: &str,
+        key: &str,
+        bytes_max: usize,
+    ) -> Result<OutputChunk, HostError> {
         let place = self.place(job, key)?;
         self.blocking(move |inner| {
             let path = inner.output_path(&place, &place.read()?);
@@ -293,7 +298,7 @@ impl Host {
             let from = kept.saturating_sub(bytes_max as u64);
             let bytes = capture::read_part(&path, from, bytes_max)
                 .map_err(HostError::file("read", &path))?;
-            Ok(Tail { offset: from + bytes.len() as u64, bytes })
+            Ok(OutputChunk { offset: from + bytes.len() as u64, bytes })
         })
         .await
     }
@@ -335,8 +340,8 @@ impl Host {
         written.map(|file| file.mtime().saturating_mul(1_000_000)).max()
     }
 
-    fn place(&self, job: &str, key: &str) -> Result<Place, HostError> {
-        Place::new(&self.inner.journal, job, key)
+    fn place(&self, job: &str, key: &str) -> Result<CommandDir, HostError> {
+        CommandDir::new(&self.inner.journal, job, key)
     }
 
     async fn blocking<T: Send + 'static>(
@@ -349,12 +354,12 @@ impl Host {
 }
 
 impl Inner {
-    fn find_all(&self) -> Result<Vec<Found>, HostError> {
+    fn find_all(&self) -> Result<Vec<RecoveredCommand>, HostError> {
         let mut found = Vec::new();
         for job in folders(&self.journal).map_err(HostError::file("list", &self.journal))? {
             let folder = self.journal.join(&job);
             for key in folders(&folder).map_err(HostError::file("list", &folder))? {
-                let Ok(place) = Place::new(&self.journal, &job, &key) else {
+                let Ok(place) = CommandDir::new(&self.journal, &job, &key) else {
                     tracing::warn!(folder = %folder.display(), key, "no command's folder");
                     continue;
                 };
@@ -363,21 +368,21 @@ impl Inner {
                 let (epoch, state) = self.find(&place).unwrap_or_else(|error| {
                     let evidence = error.chain();
                     tracing::warn!(job, key, evidence, "what became of a command is not known");
-                    (0, FoundState::Unknown { evidence })
+                    (0, RecoveredState::Unknown { evidence })
                 });
-                found.push(Found { job: job.clone(), key, epoch, state });
+                found.push(RecoveredCommand { job: job.clone(), key, epoch, state });
             }
         }
         Ok(found)
     }
 
-    fn find(&self, place: &Place) -> Result<(u64, FoundState), HostError> {
-        settle::void_orphan(place).inspect_err(|_| {
+    fn find(&self, place: &CommandDir) -> Result<(u64, RecoveredState), HostError> {
+        command_state::void_orphan(place).inspect_err(|_| {
             self.orphans().insert(place.folder.clone());
         })?;
-        let story = place.read()?;
-        let epoch = story.intent.as_ref().map_or(0, |intent| intent.1);
-        Ok((epoch, self.found_state(place, &story)?))
+        let summary = place.read()?;
+        let epoch = summary.intent.as_ref().map_or(0, |intent| intent.1);
+        Ok((epoch, self.found_state(place, &summary)?))
     }
 
     fn orphans(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
@@ -385,25 +390,29 @@ impl Inner {
     }
 
     /// Voids what could not be voided when this daemon started.
-    fn void_again(&self, place: &Place) {
+    fn void_again(&self, place: &CommandDir) {
         // Locked to the end: the next attempt is this daemon's own.
         let mut orphans = self.orphans();
-        if orphans.contains(&place.folder) && settle::void_orphan(place).is_ok() {
+        if orphans.contains(&place.folder) && command_state::void_orphan(place).is_ok() {
             orphans.remove(&place.folder);
         }
     }
 
-    fn found_state(&self, place: &Place, story: &journal::Story) -> Result<FoundState, HostError> {
-        if story.ended.is_some() {
-            settle::remove_cgroup_of_the_dead(story);
-            return Ok(FoundState::Ended);
+    fn found_state(
+        &self,
+        place: &CommandDir,
+        summary: &journal::JournalSummary,
+    ) -> Result<RecoveredState, HostError> {
+        if summary.ended.is_some() {
+            command_state::remove_cgroup_of_the_dead(summary);
+            return Ok(RecoveredState::Ended);
         }
-        Ok(match settle::state(self, place)? {
-            CommandState::NotStarted | CommandState::Starting => FoundState::NotStarted,
-            CommandState::Running => FoundState::Running,
-            CommandState::Ended(_) => FoundState::Ended,
-            CommandState::Refused { .. } => FoundState::Refused,
-            CommandState::Unknown { evidence } => FoundState::Unknown { evidence },
+        Ok(match command_state::state(self, place)? {
+            CommandState::NotStarted | CommandState::Starting => RecoveredState::NotStarted,
+            CommandState::Running => RecoveredState::Running,
+            CommandState::Ended(_) => RecoveredState::Ended,
+            CommandState::Refused { .. } => RecoveredState::Refused,
+            CommandState::Unknown { evidence } => RecoveredState::Unknown { evidence },
         })
     }
 
@@ -421,7 +430,7 @@ impl Inner {
     fn any_runs(&self, job: &str) -> Result<bool, HostError> {
         let folder = self.journal.join(job);
         for key in folders(&folder).map_err(HostError::file("list", &folder))? {
-            let Ok(place) = Place::new(&self.journal, job, &key) else {
+            let Ok(place) = CommandDir::new(&self.journal, job, &key) else {
                 continue;
             };
             if place.read()?.running.is_some_and(|(shim, ..)| shim.runs()) {
@@ -432,9 +441,9 @@ impl Inner {
     }
 
     /// Where a command's output is: in its folder, or among the blobs.
-    fn output_path(&self, place: &Place, story: &journal::Story) -> PathBuf {
+    fn output_path(&self, place: &CommandDir, summary: &journal::JournalSummary) -> PathBuf {
         let own = place.output();
-        let digest = story.ended.as_ref().and_then(|end| end.output_sha256.as_ref());
+        let digest = summary.ended.as_ref().and_then(|end| end.output_sha256.as_ref());
         match digest {
             Some(digest) if !own.exists() => self.blobs.folder().join(digest),
             _ => own,
@@ -442,9 +451,9 @@ impl Inner {
     }
 }
 
-fn stop(place: &Place) -> Result<(), HostError> {
-    let story = place.read()?;
-    if !story.may_stop() {
+fn stop(place: &CommandDir) -> Result<(), HostError> {
+    let summary = place.read()?;
+    if !summary.may_stop() {
         return Ok(());
     }
     // First the file, then the look at the journal: a shim that begins does it the other way
@@ -460,15 +469,15 @@ fn stop(place: &Place) -> Result<(), HostError> {
     asked.map(drop).map_err(HostError::file("write", &path))
 }
 
-fn fence(inner: &Inner, place: &Place, epoch: u64, why: String) -> Result<Fence, HostError> {
+fn fence(inner: &Inner, place: &CommandDir, epoch: u64, why: String) -> Result<Fence, HostError> {
     place.create()?;
     {
         let mut journal = Journal::lock(place)?;
-        if journal.story.may_refuse() {
-            journal.append(Line::Refused { epoch, why, at_us: shim::wall_us() })?;
+        if journal.summary.may_refuse() {
+            journal.append(JournalLine::Refused { epoch, why, at_us: shim::wall_us() })?;
         }
     }
-    Ok(match settle::state(inner, place)? {
+    Ok(match command_state::state(inner, place)? {
         CommandState::Ended(end) => Fence::Ended(end),
         CommandState::Unknown { evidence } => Fence::Unknown { evidence },
         CommandState::Running => Fence::Started,

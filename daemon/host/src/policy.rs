@@ -6,7 +6,7 @@
 
 use super::{
     HostError,
-    command::{Account, Authority, CommandSpec, Launch},
+    command::{Account, CommandSpec, Launch, ProgramOrigin},
     open_files,
 };
 use nix::unistd::{Uid, User};
@@ -100,7 +100,7 @@ impl ExecPolicy {
     /// The policy forbids the program, or there is none.
     pub fn allowance(&self, argv: &[String]) -> Result<(PathBuf, Option<(u32, u32)>), HostError> {
         let Launch { program, account, .. } =
-            self.admit(&CommandSpec::new(argv), Authority::Caller)?;
+            self.admit(&CommandSpec::new(argv), ProgramOrigin::Caller)?;
         Ok((program, account.change.then_some((account.uid, account.gid))))
     }
 
@@ -112,14 +112,14 @@ impl ExecPolicy {
     pub(crate) fn admit(
         &self,
         spec: &CommandSpec,
-        authority: Authority,
+        authority: ProgramOrigin,
     ) -> Result<Launch, HostError> {
-        if authority != Authority::BuiltIn {
+        if authority != ProgramOrigin::BuiltIn {
             self.check_enabled()?;
         }
         let program = self.program(spec, authority)?;
         let account = self.account(spec, authority)?;
-        if authority == Authority::Caller {
+        if authority == ProgramOrigin::Caller {
             check_env(spec)?;
         }
         let path: Vec<&str> = self.search.iter().filter_map(|folder| folder.to_str()).collect();
@@ -136,10 +136,10 @@ impl ExecPolicy {
         })
     }
 
-    fn program(&self, spec: &CommandSpec, authority: Authority) -> Result<PathBuf, HostError> {
+    fn program(&self, spec: &CommandSpec, authority: ProgramOrigin) -> Result<PathBuf, HostError> {
         let named = spec.argv.first().map(String::as_str).unwrap_or_default();
         let found = self.find(named)?;
-        if authority != Authority::Caller {
+        if authority != ProgramOrigin::Caller {
             return Ok(found);
         }
         if self.allow.iter().filter_map(|path| settle(path)).any(|path| path == found) {
@@ -168,19 +168,19 @@ impl ExecPolicy {
             .ok_or_else(absent)
     }
 
-    fn account(&self, spec: &CommandSpec, authority: Authority) -> Result<Account, HostError> {
+    fn account(&self, spec: &CommandSpec, authority: ProgramOrigin) -> Result<Account, HostError> {
         let own = Uid::effective();
         let name = match (&spec.user, authority) {
             (Some(name), _) => Some(name.as_str()),
-            (None, Authority::Caller) => self.users.first().map(String::as_str),
-            (None, Authority::Declared | Authority::BuiltIn) => None,
+            (None, ProgramOrigin::Caller) => self.users.first().map(String::as_str),
+            (None, ProgramOrigin::Declared | ProgramOrigin::BuiltIn) => None,
         };
         let Some(user) = look_up(name, own)? else {
             let reason = format!("this node has no user {:?}", name.unwrap_or_default());
             return Err(HostError::BadSpec { reason });
         };
         let refused = |reason: String| HostError::NotAllowed { setting: "exec.users", reason };
-        if authority == Authority::Caller {
+        if authority == ProgramOrigin::Caller {
             // By number, too: a second name of uid 0 is root all the same.
             let named = |wanted: &str| self.users.iter().any(|allowed| allowed == wanted);
             if !named(&user.name) || (user.uid.is_root() && !named("root")) {
@@ -256,7 +256,7 @@ mod tests {
     fn only_named_programs_run_however_they_are_spelled() {
         let own = User::from_uid(Uid::effective()).unwrap().unwrap().name;
         let policy = ExecPolicy { users: vec![own], ..policy() };
-        let ask = |argv0: &str| policy.admit(&CommandSpec::new([argv0]), Authority::Caller);
+        let ask = |argv0: &str| policy.admit(&CommandSpec::new([argv0]), ProgramOrigin::Caller);
         assert_eq!(setting(ask("/bin/ls")), "");
         assert_eq!(setting(ask("ls")), "");
         assert_eq!(setting(ask("/bin/../bin/ls")), "");
@@ -264,10 +264,10 @@ mod tests {
         assert_eq!(setting(ask("sh")), "exec.allow");
         assert!(matches!(ask("bin/ls"), Err(HostError::BadSpec { .. })));
         assert!(matches!(ask("no-such-program"), Err(HostError::BadSpec { .. })));
-        let declared = policy.admit(&CommandSpec::new(["sh"]), Authority::Declared);
+        let declared = policy.admit(&CommandSpec::new(["sh"]), ProgramOrigin::Declared);
         assert_eq!(setting(declared), "");
         let off = ExecPolicy { enabled: false, ..policy.clone() };
-        let declared = off.admit(&CommandSpec::new(["sh"]), Authority::Declared);
+        let declared = off.admit(&CommandSpec::new(["sh"]), ProgramOrigin::Declared);
         assert_eq!(setting(declared), "exec.enabled");
     }
 
@@ -284,7 +284,7 @@ mod tests {
         let policy = ExecPolicy { allow, users: vec![own], ..ExecPolicy::default() };
         let ask = |name: &str| {
             let argv0 = folder.join(name).to_string_lossy().into_owned();
-            policy.admit(&CommandSpec::new([argv0]), Authority::Caller)
+            policy.admit(&CommandSpec::new([argv0]), ProgramOrigin::Caller)
         };
         assert_eq!(setting(ask("allowed")), "");
         assert_eq!(setting(ask("other")), "exec.allow");
@@ -297,7 +297,7 @@ mod tests {
             let users = users.iter().map(ToString::to_string).collect();
             let spec =
                 CommandSpec { user: user.map(str::to_owned), ..CommandSpec::new(["/bin/ls"]) };
-            ExecPolicy { users, ..policy() }.admit(&spec, Authority::Caller)
+            ExecPolicy { users, ..policy() }.admit(&spec, ProgramOrigin::Caller)
         };
         assert_eq!(setting(ask(&["nobody"], Some("root"))), "exec.users");
         assert!(

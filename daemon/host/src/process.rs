@@ -11,7 +11,7 @@ use std::{fs, io, os::fd::OwnedFd, time::Duration};
 use tokio::io::{Interest, unix::AsyncFd};
 
 /// How often a process is looked at where the kernel has no pidfd (before 5.3).
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One process, for as long as this machine is up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,7 +135,7 @@ impl ProcessMark {
             Ok(Some(handle)) => watch(handle)?.readable().await.map(drop),
             Err(error) if has_no_pidfd(&error) => {
                 while self.runs() {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Ok(())
             }

@@ -8,11 +8,11 @@
 
 use super::HostError;
 use super::capture::{Capture, Redactor};
-use super::command::{CommandResult, EndLine, Launch, Order, read_frame, write_frame};
-use super::feed::{Feed, unblock};
-use super::journal::{Journal, Line, Place};
+use super::command::{CommandResult, EndLine, Launch, ShimRequest, read_frame, write_frame};
+use super::journal::{CommandDir, Journal, JournalLine};
 use super::process::ProcessMark;
-use super::tree::{Exit, Tree, reap};
+use super::process_tree::{Exit, ProcessTree, reap};
+use super::stdin::{StdinWriter, unblock};
 use nix::sys::{
     prctl,
     resource::{Resource, setrlimit},
@@ -30,8 +30,8 @@ use std::{
     process::{Command, ExitCode, Stdio},
     time::{Duration, Instant, SystemTime},
 };
-use tiebeam_executor::faults::Sound;
-use tiebeamd_store::crash::crash_point;
+use tiebeam_executor::fault_injection::NoFaults;
+use tiebeamd_store::crash_point::crash_point;
 use zeroize::Zeroizing;
 
 /// The daemon's first argument that makes a process a shim.
@@ -59,7 +59,7 @@ pub fn shim_main() -> ExitCode {
         let _ = writeln!(io::stderr(), "{SHIM_ARGUMENT} is started by the daemon only");
         return ExitCode::from(2);
     };
-    let place = Place { folder: arguments.folder };
+    let place = CommandDir { folder: arguments.folder };
     let Some(nonce) = arguments.nonce else {
         return super::launch::run(&place);
     };
@@ -95,12 +95,12 @@ impl Arguments {
 }
 
 /// Takes the attempt back, if it still stands: the program did not run.
-fn withdraw(place: &Place, nonce: &str, why: &str) {
+fn withdraw(place: &CommandDir, nonce: &str, why: &str) {
     let Ok(mut journal) = Journal::lock(place) else {
         return;
     };
-    if journal.story.awaits(nonce) {
-        let line = Line::Void { nonce: nonce.to_owned(), why: why.to_owned() };
+    if journal.summary.awaits(nonce) {
+        let line = JournalLine::Void { nonce: nonce.to_owned(), why: why.to_owned() };
         let _ = journal.append(line);
     }
 }
@@ -169,11 +169,11 @@ enum Stop {
 
 /// One command under way.
 struct Supervisor<'a> {
-    place: &'a Place,
+    place: &'a CommandDir,
     signals: SignalFd,
-    tree: Tree,
+    tree: ProcessTree,
     program: i32,
-    feed: Feed,
+    feed: StdinWriter,
     printed: Option<PipeReader>,
     capture: Capture,
     started: Instant,
@@ -191,10 +191,10 @@ impl<'a> Supervisor<'a> {
     ///
     /// `None`: the command has ended already (stopped before it began, or it could not start),
     /// and the journal says so. An error: the program did not run, the attempt may be withdrawn.
-    fn begin(place: &'a Place, nonce: &str) -> Result<Option<Supervisor<'a>>, String> {
+    fn begin(place: &'a CommandDir, nonce: &str) -> Result<Option<Supervisor<'a>>, String> {
         let signals = settle()?;
         let (mut order, input) = read_order()?;
-        let mut tree = Tree::below_self(&cgroup_name(place, nonce));
+        let mut tree = ProcessTree::below_self(&cgroup_name(place, nonce));
         take_over(place, nonce, &tree)?;
         // From here on the journal says that the program may run: every way out writes an end.
         // Nothing of the command's folder but the journal was touched before: it may be another
@@ -219,10 +219,10 @@ impl<'a> Supervisor<'a> {
     }
 
     fn start(
-        place: &'a Place,
+        place: &'a CommandDir,
         signals: SignalFd,
-        tree: Tree,
-        order: Order,
+        tree: ProcessTree,
+        order: ShimRequest,
         input: &[u8],
     ) -> io::Result<Supervisor<'a>> {
         let (output, end) = (place.output(), place.output_end());
@@ -254,13 +254,13 @@ impl<'a> Supervisor<'a> {
     /// Watches until the program and its tree have ended and the journal says how.
     fn run(mut self) -> ExitCode {
         if let Ok(mut journal) = Journal::lock(self.place) {
-            let _ = journal.note(Line::Spawned { pid: self.program });
+            let _ = journal.note(JournalLine::Spawned { pid: self.program });
         }
         crash_point("shim.spawned");
         while !self.is_over() {
             self.wait();
             self.take_signals();
-            self.feed.go_on();
+            self.feed.write_some();
             self.take_output();
             self.keep_time();
         }
@@ -422,9 +422,9 @@ fn named(pids: &[i32]) -> String {
 
 /// Reads the whole order. If the daemon died before it had said everything this is an error, and
 /// nothing begins.
-fn read_order() -> Result<(Order, Zeroizing<Vec<u8>>), String> {
+fn read_order() -> Result<(ShimRequest, Zeroizing<Vec<u8>>), String> {
     let mut from = io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(at("stdin"))?;
-    let (order, bytes): (Order, usize) =
+    let (order, bytes): (ShimRequest, usize) =
         read_frame(&mut from).map_err(at("the order is incomplete"))?;
     let mut input = Zeroizing::new(vec![0; bytes]);
     from.read_exact(&mut input).map_err(at("the order is incomplete"))?;
@@ -432,7 +432,7 @@ fn read_order() -> Result<(Order, Zeroizing<Vec<u8>>), String> {
 }
 
 /// The cgroup's name: readable, and never one that another command or attempt has.
-fn cgroup_name(place: &Place, nonce: &str) -> String {
+fn cgroup_name(place: &CommandDir, nonce: &str) -> String {
     let part = |name: Option<&std::ffi::OsStr>| {
         name.map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     };
@@ -442,20 +442,24 @@ fn cgroup_name(place: &Place, nonce: &str) -> String {
 }
 
 /// Writes `running`, unless the attempt was voided or the command refused meanwhile.
-fn take_over(place: &Place, nonce: &str, tree: &Tree) -> Result<(), String> {
+fn take_over(place: &CommandDir, nonce: &str, tree: &ProcessTree) -> Result<(), String> {
     let mut journal = Journal::lock(place).map_err(|error| error.chain())?;
-    if !journal.story.may_begin(nonce, &Sound) {
+    if !journal.summary.may_begin(nonce, &NoFaults) {
         return Err("the attempt was taken back".to_owned());
     }
     let shim = ProcessMark::of_self().map_err(at("this process's start"))?;
     let cgroup = tree.cgroup.clone();
-    let line = Line::Running { nonce: nonce.to_owned(), shim, cgroup, at_us: wall_us() };
+    let line = JournalLine::Running { nonce: nonce.to_owned(), shim, cgroup, at_us: wall_us() };
     journal.append(line).map_err(|error| error.chain())
 }
 
 /// Starts the last stage: this binary again, so that the change of user happens in a process
 /// without a parent's memory to copy.
-fn spawn(place: &Place, launch: &Launch, input: &[u8]) -> io::Result<(i32, Feed, PipeReader)> {
+fn spawn(
+    place: &CommandDir,
+    launch: &Launch,
+    input: &[u8],
+) -> io::Result<(i32, StdinWriter, PipeReader)> {
     // Room for why the program cannot be started: the disk may be full by then.
     fs::write(place.launch(), "\n")?;
     let (printed, print) = io::pipe()?;
@@ -474,11 +478,11 @@ fn spawn(place: &Place, launch: &Launch, input: &[u8]) -> io::Result<(i32, Feed,
     let mut child = command.spawn()?;
     unblock(&printed)?;
     let program = i32::try_from(child.id()).unwrap_or_default();
-    Ok((program, Feed::new(child.stdin.take(), bytes)?, printed))
+    Ok((program, StdinWriter::new(child.stdin.take(), bytes)?, printed))
 }
 
 /// Writes the end of a command whose program did not start.
-fn end_unrun(place: &Place, tree: &Tree, result: CommandResult, why: String) {
+fn end_unrun(place: &CommandDir, tree: &ProcessTree, result: CommandResult, why: String) {
     let at_us = wall_us();
     let end = EndLine {
         result,
@@ -497,10 +501,10 @@ fn end_unrun(place: &Place, tree: &Tree, result: CommandResult, why: String) {
 }
 
 /// Appends the end, as often as it takes.
-fn write_end(place: &Place, end: EndLine) {
+fn write_end(place: &CommandDir, end: EndLine) {
     let begun = Instant::now();
     let append = || -> Result<(), HostError> {
-        Journal::lock(place)?.append(Line::Ended(Box::new(end.clone())))
+        Journal::lock(place)?.append(JournalLine::Ended(Box::new(end.clone())))
     };
     while let Err(error) = append() {
         // Whoever removed the folder does not wait for the end.

@@ -5,11 +5,11 @@
 //! library fork: a copy of a large daemon's page tables stalls all its threads). Called by
 //! [`super::Host::start`] only.
 
-use super::command::{CommandStart, Order, write_frame};
-use super::journal::{Journal, Line, Place};
+use super::command::{CommandStart, ShimRequest, write_frame};
+use super::journal::{CommandDir, Journal, JournalLine};
 use super::process::ProcessMark;
 use super::shim::{RUNNING, SHIM_ARGUMENT, wall_us};
-use super::{COMMANDS_MAX, HostError, Inner, settle};
+use super::{COMMANDS_MAX, HostError, Inner, command_state};
 use crate::CommandState;
 use std::{
     fs::OpenOptions,
@@ -18,22 +18,22 @@ use std::{
     process::{Child, Command, Stdio},
     sync::{Arc, atomic::Ordering},
 };
-use tiebeam_executor::faults::Sound;
-use tiebeam_executor::journal::{Admission, GivenBack};
-use tiebeamd_store::crash::crash_point;
+use tiebeam_executor::fault_injection::NoFaults;
+use tiebeam_executor::journal::{FailedStart, StartDecision};
+use tiebeamd_store::crash_point::crash_point;
 
 /// Bytes of a shim's last words.
 const WORDS_BYTES_MAX: u64 = 4096;
 
 /// Starts a command, if nothing of it has begun.
 pub(super) fn start(inner: &Arc<Inner>, command: &CommandStart) -> Result<(), HostError> {
-    let place = Place::new(&inner.journal, &command.job, &command.key)?;
+    let place = CommandDir::new(&inner.journal, &command.job, &command.key)?;
     command.spec.check()?;
     let launch = inner.policy.load().admit(&command.spec, command.authority)?;
     if inner.shims.load(Ordering::Relaxed) >= COMMANDS_MAX {
         return Err(HostError::TooMany { limit: COMMANDS_MAX });
     }
-    let order = Order {
+    let order = ShimRequest {
         launch,
         timeout_us: command.spec.timeout_us,
         grace_us: command.spec.grace_us,
@@ -56,25 +56,25 @@ pub(super) fn start(inner: &Arc<Inner>, command: &CommandStart) -> Result<(), Ho
 /// Writes the intent; `None` if the command is under way or over.
 fn write_intent(
     inner: &Inner,
-    place: &Place,
+    place: &CommandDir,
     command: &CommandStart,
 ) -> Result<Option<String>, HostError> {
     place.create()?;
     let (job, key) = (command.job.clone(), command.key.clone());
     let mut journal = Journal::lock(place)?;
-    match journal.story.admit(&command.digest, &Sound) {
-        Admission::OtherArguments => return Err(HostError::OtherArguments { job, key }),
-        Admission::Begin => {
+    match journal.summary.admit(&command.digest, &NoFaults) {
+        StartDecision::OtherArguments => return Err(HostError::OtherArguments { job, key }),
+        StartDecision::Begin => {
             let nonce = uuid::Uuid::now_v7().simple().to_string();
             let (epoch, digest) = (command.epoch, command.digest.clone());
             let at_us = wall_us();
-            journal.append(Line::Intent { nonce: nonce.clone(), epoch, digest, at_us })?;
+            journal.append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us })?;
             return Ok(Some(nonce));
         }
-        Admission::Known => {}
+        StartDecision::Known => {}
     }
     drop(journal);
-    match settle::state(inner, place)? {
+    match command_state::state(inner, place)? {
         CommandState::Refused { why } => Err(HostError::Refused { job, key, why }),
         CommandState::Unknown { evidence } => Err(HostError::Unknown { job, key, evidence }),
         _ => Ok(None),
@@ -84,9 +84,9 @@ fn write_intent(
 /// Starts the shim, gives it the order and waits for its word.
 fn run_shim(
     inner: &Arc<Inner>,
-    place: &Place,
+    place: &CommandDir,
     nonce: &str,
-    order: &Order,
+    order: &ShimRequest,
     input: &[u8],
 ) -> Result<(), HostError> {
     let mut child = spawn(inner, place, nonce)?;
@@ -109,8 +109,8 @@ fn run_shim(
     }
 }
 
-fn spawn(inner: &Inner, place: &Place, nonce: &str) -> Result<Child, HostError> {
-    let path = place.shim_words();
+fn spawn(inner: &Inner, place: &CommandDir, nonce: &str) -> Result<Child, HostError> {
+    let path = place.shim_stderr();
     let words = OpenOptions::new()
         .append(true)
         .create(true)
@@ -128,7 +128,7 @@ fn spawn(inner: &Inner, place: &Place, nonce: &str) -> Result<Child, HostError> 
         .stdout(Stdio::piped())
         .stderr(words);
     #[cfg(feature = "crash-points")]
-    for name in tiebeamd_store::crash::VARIABLES {
+    for name in tiebeamd_store::crash_point::VARIABLES {
         command.envs(std::env::var_os(name).map(|value| (name, value)));
     }
     command.spawn().map_err(|source| HostError::Spawn { program: inner.shim.clone(), source })
@@ -150,20 +150,20 @@ fn collect(inner: &Arc<Inner>, mut child: Child) {
 
 /// Takes the attempt back after a failed start, unless the shim had begun after all.
 fn give_back(
-    place: &Place,
+    place: &CommandDir,
     nonce: &str,
     command: &CommandStart,
     error: HostError,
 ) -> Result<(), HostError> {
     let (job, key) = (command.job.clone(), command.key.clone());
     let mut journal = Journal::lock(place)?;
-    match journal.story.give_back(nonce) {
-        GivenBack::Void => {
-            journal.append(Line::Void { nonce: nonce.to_owned(), why: error.chain() })?;
+    match journal.summary.on_failed_start(nonce) {
+        FailedStart::Void => {
+            journal.append(JournalLine::Void { nonce: nonce.to_owned(), why: error.chain() })?;
             Err(error)
         }
-        GivenBack::Begun => Ok(()),
-        GivenBack::Refused(why) => Err(HostError::Refused { job, key, why: why.to_owned() }),
-        GivenBack::Gone => Err(error),
+        FailedStart::Begun => Ok(()),
+        FailedStart::Refused(why) => Err(HostError::Refused { job, key, why: why.to_owned() }),
+        FailedStart::Gone => Err(error),
     }
 }

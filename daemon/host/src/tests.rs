@@ -3,9 +3,9 @@
 //! `TIEBEAM_SHIM` names the binary; without it, `tiebeamd` beside the folder of this test.
 
 use super::{
-    Authority, CommandEnd, CommandResult, CommandSpec, CommandStart, CommandState, ExecPolicy,
-    Fence, Found, FoundState, Host, HostError,
-    journal::{Journal, Line, Place},
+    CommandEnd, CommandResult, CommandSpec, CommandStart, CommandState, ExecPolicy, Fence, Host,
+    HostError, ProgramOrigin, RecoveredCommand, RecoveredState,
+    journal::{CommandDir, Journal, JournalLine},
     process::{ProcessMark, stat},
 };
 use rustix::process::Signal;
@@ -41,7 +41,7 @@ impl Data {
         Data { folder }
     }
 
-    fn open(&self) -> (Host, Vec<Found>) {
+    fn open(&self) -> (Host, Vec<RecoveredCommand>) {
         let own = nix::unistd::User::from_uid(nix::unistd::Uid::effective()).unwrap().unwrap();
         let policy = ExecPolicy {
             allow: vec!["/bin/sh".into(), "/bin/cat".into()],
@@ -51,8 +51,8 @@ impl Data {
         Host::open(&self.folder, shim(), policy).unwrap()
     }
 
-    fn place(&self, key: &str) -> Place {
-        Place::new(&self.folder.join("journal"), JOB, key).unwrap()
+    fn place(&self, key: &str) -> CommandDir {
+        CommandDir::new(&self.folder.join("journal"), JOB, key).unwrap()
     }
 
     fn shim_of(&self, key: &str) -> ProcessMark {
@@ -86,7 +86,7 @@ fn command(key: &str, spec: CommandSpec) -> CommandStart {
         key: key.into(),
         epoch: 7,
         digest: "d".into(),
-        authority: Authority::Caller,
+        authority: ProgramOrigin::Caller,
         spec,
     }
 }
@@ -253,7 +253,7 @@ async fn a_journal_that_cannot_be_read_keeps_no_daemon_from_starting() {
     let data = Data::new();
     fs::create_dir_all(data.place("bad").journal()).unwrap();
     let (host, found) = data.open();
-    assert!(matches!(found[0].state, FoundState::Unknown { .. }), "{found:?}");
+    assert!(matches!(found[0].state, RecoveredState::Unknown { .. }), "{found:?}");
     assert_eq!(run(&host, shell("good", "true")).await.result, CommandResult::Ok);
 }
 
@@ -416,7 +416,7 @@ async fn unsafe_names_and_old_jobs_go() {
     assert_eq!(host.sweep(week + 1, |_| None).unwrap(), 0);
     assert_eq!(host.sweep(week + 1, |_| Some(1)).unwrap(), 0);
     // One that cannot be read, and comes first.
-    let bad = Place::new(&data.folder.join("journal"), "11.1", "bad").unwrap();
+    let bad = CommandDir::new(&data.folder.join("journal"), "11.1", "bad").unwrap();
     fs::create_dir_all(bad.journal()).unwrap();
     assert_eq!(host.sweep(week + 2, |_| Some(1)).unwrap(), 1);
     assert_eq!(host.written_us(JOB), None);

@@ -8,20 +8,20 @@ use crate::select;
 use crate::{JobError, Run};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Param, Params, Type};
+use tiebeam_core::declaration::{Param, ParamType, Params};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// How many nodes at once, for every job that does something on nodes.
-pub(crate) const BATCH: Param = Param::may(
+pub(crate) const BATCH: Param = Param::optional(
     "batch",
-    Type::IntOrLine,
+    ParamType::IntOrLine,
     "nodes at once, one group after the other: a number or \"20%\"; all if not given",
 );
 /// When to leave the groups that are not begun.
-pub(crate) const STOP_AFTER_FAILURES: Param = Param::may(
+pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
     "stop_after_failures",
-    Type::Int,
+    ParamType::Int,
     "begin no further group once so many nodes have failed; the others are `not_run`",
 );
 
@@ -36,7 +36,7 @@ pub(crate) fn check(params: &Params) -> Result<(), RpcError> {
 
 /// How something on one node ended.
 #[derive(Clone, Debug)]
-pub(crate) struct End {
+pub(crate) struct NodeResult {
     /// Its part of the output.
     pub output: Value,
     /// How.
@@ -48,12 +48,12 @@ pub(crate) struct End {
     pub last: bool,
 }
 
-impl End {
+impl NodeResult {
     /// What a command's record says.
-    pub fn of(result: &Result<CommandRecord, JobError>) -> End {
+    pub fn of(result: &Result<CommandRecord, JobError>) -> NodeResult {
         match result {
-            Ok(record) => End::of_record(record),
-            Err(error) => End {
+            Ok(record) => NodeResult::of_record(record),
+            Err(error) => NodeResult {
                 output: json!({"result": result_of(error), "error": error.to_string()}),
                 outcome: error.outcome(),
                 why: error.to_string(),
@@ -65,7 +65,7 @@ impl End {
         }
     }
 
-    fn of_record(record: &CommandRecord) -> End {
+    fn of_record(record: &CommandRecord) -> NodeResult {
         let mut output = json!({
             "result": record.result,
             "status": record.status,
@@ -89,12 +89,12 @@ impl End {
             "indeterminate" | "open" => (Outcome::Indeterminate, format!("unknown: {known}")),
             _ => (Outcome::Failed, known),
         };
-        End { output, outcome, why, last: outcome == Outcome::Cancelled }
+        NodeResult { output, outcome, why, last: outcome == Outcome::Cancelled }
     }
 
     /// The same as a failure.
-    pub fn failed(self, why: impl Into<String>) -> End {
-        End { outcome: Outcome::Failed, why: why.into(), ..self }
+    pub fn failed(self, why: impl Into<String>) -> NodeResult {
+        NodeResult { outcome: Outcome::Failed, why: why.into(), ..self }
     }
 }
 
@@ -141,9 +141,9 @@ pub(crate) async fn on_nodes(
     run: &Run,
     nodes: &[u32],
     batches: Batches,
-    each: impl Fn(u32) -> BoxFuture<'static, End>,
+    each: impl Fn(u32) -> BoxFuture<'static, NodeResult>,
 ) -> Result<Value, JobError> {
-    let mut ends: Vec<(u32, End)> = Vec::new();
+    let mut ends: Vec<(u32, NodeResult)> = Vec::new();
     for batch in nodes.chunks(batches.size.max(1)) {
         let failures = ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).count();
         if failures >= batches.failures_max || ends.iter().any(|(_, end)| end.last) {
@@ -170,11 +170,12 @@ fn under_way(run: &Run, batch: &[u32]) -> String {
     format!("{named}; {} offline and waited for", select::be(&offline))
 }
 
-fn gather(ends: &[(u32, End)], not_run: &[u32]) -> Result<Value, JobError> {
+fn gather(ends: &[(u32, NodeResult)], not_run: &[u32]) -> Result<Value, JobError> {
     let mut output: Map<String, Value> =
         ends.iter().map(|(node, end)| (node.to_string(), end.output.clone())).collect();
     output.extend(not_run.iter().map(|node| (node.to_string(), json!({"result": "not_run"}))));
-    let bad: Vec<&(u32, End)> = ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).collect();
+    let bad: Vec<&(u32, NodeResult)> =
+        ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).collect();
     let output = Value::Object(output);
     if bad.is_empty() {
         return Ok(output);

@@ -2,7 +2,7 @@
 
 use crate::job::Job;
 use tiebeam_core::declaration::{Declaration, Params, Principal};
-use tiebeam_core::proposal::Needs;
+use tiebeam_core::proposal::RequiredRights;
 use tiebeam_core::{State, level};
 
 /// Every job, in the order of names.
@@ -36,7 +36,7 @@ pub static JOBS: &[&Job] = &[
     &crate::devices::device_reboot::JOB,
     &crate::devices::device_release::JOB,
     &crate::devices::device_remove::JOB,
-    &crate::devices::firmware::device_return::JOB,
+    &crate::firmware::device_return::JOB,
     &crate::devices::device_run::JOB,
     &crate::devices::device_set::JOB,
     &crate::devices::device_status::JOB,
@@ -46,16 +46,16 @@ pub static JOBS: &[&Job] = &[
     &crate::feeds::feed_remove::JOB,
     &crate::feeds::feed_set::JOB,
     &crate::feeds::feed_test::JOB,
-    &crate::devices::firmware::firmware_flash::JOB,
-    &crate::devices::firmware::firmware_full_update::JOB,
-    &crate::devices::firmware::firmware_image_delete::JOB,
-    &crate::devices::firmware::firmware_image_load::JOB,
-    &crate::devices::firmware::firmware_image_set::JOB,
-    &crate::devices::firmware::firmware_queue_clear::JOB,
-    &crate::devices::firmware::firmware_snapshot_create::JOB,
-    &crate::devices::firmware::firmware_snapshot_delete::JOB,
-    &crate::devices::firmware::firmware_status::JOB,
-    &crate::devices::firmware::firmware_update::JOB,
+    &crate::firmware::firmware_flash::JOB,
+    &crate::firmware::firmware_full_update::JOB,
+    &crate::firmware::firmware_image_delete::JOB,
+    &crate::firmware::firmware_image_load::JOB,
+    &crate::firmware::firmware_image_set::JOB,
+    &crate::firmware::firmware_queue_clear::JOB,
+    &crate::firmware::firmware_snapshot_create::JOB,
+    &crate::firmware::firmware_snapshot_delete::JOB,
+    &crate::firmware::firmware_status::JOB,
+    &crate::firmware::firmware_update::JOB,
     &crate::configuration::general_settings::JOB,
     &crate::users::group_create::JOB,
     &crate::users::group_delete::JOB,
@@ -87,10 +87,10 @@ pub static JOBS: &[&Job] = &[
     &crate::devices::permit_issue::JOB,
     &crate::devices::permit_list::JOB,
     &crate::devices::permit_revoke::JOB,
-    &crate::devices::firmware::remote_volume::ADD,
-    &crate::devices::firmware::remote_volume::INFO,
-    &crate::devices::firmware::remote_volume::LIST,
-    &crate::devices::firmware::remote_volume::REMOVE,
+    &crate::storage::remote_volume::ADD,
+    &crate::storage::remote_volume::INFO,
+    &crate::storage::remote_volume::LIST,
+    &crate::storage::remote_volume::REMOVE,
     &crate::users::right_check::JOB,
     &crate::nodes::service_list::JOB,
     &crate::nodes::service_restart::JOB,
@@ -104,9 +104,9 @@ pub static JOBS: &[&Job] = &[
     &crate::users::user_list::JOB,
     &crate::users::user_modify::JOB,
     &crate::users::user_passwd::JOB,
-    &crate::devices::firmware::vcenter_remove::JOB,
-    &crate::devices::firmware::vcenter_set::JOB,
-    &crate::devices::firmware::vcenter_sync::JOB,
+    &crate::firmware::vcenter_remove::JOB,
+    &crate::firmware::vcenter_set::JOB,
+    &crate::firmware::vcenter_sync::JOB,
     &crate::history::what_happened::JOB,
 ];
 
@@ -117,7 +117,7 @@ pub fn find(name: &str) -> Option<&'static Job> {
 
 /// The same among the jobs, too, that are in no list because no caller starts them by name.
 pub fn find_any(name: &str) -> Option<&'static Job> {
-    use crate::devices::firmware::{device_claim, device_repin};
+    use crate::firmware::{device_claim, device_repin};
     let unlisted = [&crate::users::user_init::USER_INIT, &device_claim::JOB, &device_repin::JOB];
     find(name).or(unlisted.into_iter().find(|job| job.declaration.name == name))
 }
@@ -133,10 +133,10 @@ pub fn find_at(name: &str, level: u32) -> Option<&'static Job> {
 }
 
 /// What a caller needs for a job with these parameters; travels in the entry.
-pub fn needs(declaration: &Declaration, params: &Params) -> Needs {
+pub fn needs(declaration: &Declaration, params: &Params) -> RequiredRights {
     let owned = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect();
     let about = declaration.self_param.and_then(|name| params.get(name)?.as_str());
-    Needs {
+    RequiredRights {
         users: owned(declaration.users),
         groups: owned(declaration.groups),
         self_user: about.map(str::to_owned),
@@ -151,8 +151,8 @@ pub fn needs_of(
     caller: Principal<'_>,
     declaration: &Declaration,
     params: &Params,
-) -> Needs {
+) -> RequiredRights {
     let scope = declaration.scope.filter(|_| state.feature_level >= level::ACTS);
     let scope = scope.map(|scope| Box::new(scope(state, caller, params)));
-    Needs { scope, ..needs(declaration, params) }
+    RequiredRights { scope, ..needs(declaration, params) }
 }

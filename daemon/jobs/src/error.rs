@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::ops::RangeInclusive;
 use tiebeam_core::declaration::Params;
-use tiebeam_core::job::Refusal;
+use tiebeam_core::job::CommandRefusal;
 use tiebeam_core::schema::Violation;
 use tiebeam_core::tree::TreeError;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
@@ -84,15 +84,15 @@ impl JobError {
     }
 }
 
-impl From<Refusal> for JobError {
-    fn from(refusal: Refusal) -> JobError {
+impl From<CommandRefusal> for JobError {
+    fn from(refusal: CommandRefusal) -> JobError {
         match refusal {
-            Refusal::NotRun(text) => JobError::NotRun(text),
-            Refusal::Silent(text) => JobError::Silent(text),
-            Refusal::Denied(text) => JobError::Declined(text),
-            Refusal::Cancelled(text) => JobError::Cancelled(text),
-            Refusal::Late(text) => JobError::Timeout(text),
-            Refusal::Indeterminate(text) => JobError::Indeterminate(text),
+            CommandRefusal::NotRun(text) => JobError::NotRun(text),
+            CommandRefusal::Silent(text) => JobError::Silent(text),
+            CommandRefusal::Denied(text) => JobError::Declined(text),
+            CommandRefusal::Cancelled(text) => JobError::Cancelled(text),
+            CommandRefusal::Late(text) => JobError::Timeout(text),
+            CommandRefusal::Indeterminate(text) => JobError::Indeterminate(text),
         }
     }
 }
@@ -107,7 +107,7 @@ impl From<RpcError> for JobError {
 impl From<TreeError> for JobError {
     fn from(error: TreeError) -> JobError {
         if matches!(error, TreeError::TreeTooLarge { .. }) {
-            return JobError::Failed(format!("{error}; {}", tiebeam_core::room::WAY_OUT));
+            return JobError::Failed(format!("{error}; {}", tiebeam_core::size_limit::WAY_OUT));
         }
         JobError::Failed(error.to_string())
     }

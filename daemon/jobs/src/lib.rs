@@ -17,6 +17,7 @@ mod database;
 mod devices;
 pub mod error;
 mod feeds;
+mod firmware;
 mod history;
 mod job;
 mod jobs;
@@ -24,6 +25,7 @@ mod nodes;
 pub mod reserved;
 pub mod run;
 mod select;
+mod storage;
 mod users;
 pub mod world;
 
@@ -35,7 +37,7 @@ pub use history::reader;
 pub use job::{Job, JobFn};
 pub use run::Run;
 pub use users::user_init::USER_INIT;
-pub use world::{CommandWish, World};
+pub use world::{CommandRequest, World};
 
 #[cfg(test)]
 mod tests;

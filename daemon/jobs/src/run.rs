@@ -3,7 +3,7 @@
 
 use crate::error::JobError;
 use crate::reader::HistoryReader;
-use crate::world::{CommandWish, Part, World};
+use crate::world::{ChildJob, CommandRequest, World};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use tiebeam_core::declaration::{Params, Principal};
 use tiebeam_core::draft::Draft;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::member::MemberChange;
-use tiebeam_core::proposal::{Derived, Plan, Write};
+use tiebeam_core::proposal::{DerivedSecretRef, Plan, Write};
 use tiebeam_core::{Path, State, Tree, tree};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, CommandRecord};
@@ -84,7 +84,7 @@ impl Run {
     }
 
     /// Why the job is to begin nothing more, if there is a reason.
-    pub fn to_stop(&self) -> Option<JobError> {
+    pub fn stop_reason(&self) -> Option<JobError> {
         JobError::to_stop(&*self.world().own_job()?, self.world().clock_us())
     }
 
@@ -96,9 +96,9 @@ impl Run {
     /// Waits for one more lock, which the job then holds until its end.
     pub async fn acquire(&self, lock: Lock) -> Result<(), JobError> {
         while self.world().own_job().is_some_and(|job| !job.locks.contains(&lock)) {
-            self.to_stop().map_or(Ok(()), Err)?;
-            match self.world().newest().locks_held.conflicts(std::slice::from_ref(&lock)) {
-                true => self.world().pause(50).await,
+            self.stop_reason().map_or(Ok(()), Err)?;
+            match self.world().latest_state().locks_held.conflicts(std::slice::from_ref(&lock)) {
+                true => self.world().sleep(50).await,
                 false => self.world().acquire(lock.clone()).await?,
             }
         }
@@ -106,8 +106,8 @@ impl Run {
     }
 
     /// Runs a part without which this job is declined.
-    pub async fn short_part(&self, part: Part) -> Result<(), JobError> {
-        let record = self.world().part(part).await?;
+    pub async fn run_required_child(&self, part: ChildJob) -> Result<(), JobError> {
+        let record = self.world().run_child(part).await?;
         let why = || JobError::Declined(record.result.result_desc.clone().unwrap_or_default());
         (record.outcome == Some(Outcome::Ok)).then_some(()).ok_or_else(why)
     }
@@ -237,7 +237,7 @@ impl Run {
 
     fn derive(&self, field: &str, purpose: &str, subject: &str, form: Option<String>) -> String {
         let derived = self.world().derive(purpose, subject);
-        self.draft().derive(Derived {
+        self.draft().derive(DerivedSecretRef {
             field: field.to_owned(),
             purpose: purpose.to_owned(),
             subject: subject.to_owned(),
@@ -250,14 +250,14 @@ impl Run {
     /// Runs a command on a node and waits for its end.
     pub fn command(
         &self,
-        wish: CommandWish,
+        request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        self.asked().insert(wish.key.clone());
-        self.shared.world.command(wish)
+        self.asked().insert(request.key.clone());
+        self.shared.world.command(request)
     }
 
     /// What an earlier run recorded under this key; else what `decide` comes to, which is recorded.
-    pub async fn decided<T: serde::Serialize + serde::de::DeserializeOwned>(
+    pub async fn memoize<T: serde::Serialize + serde::de::DeserializeOwned>(
         &self,
         key: &str,
         decide: impl Future<Output = Result<T, JobError>>,
@@ -276,7 +276,7 @@ impl Run {
     /// A function that ended by itself has asked for all that earlier runs of it recorded; if not,
     /// it is another function now, and what it came to says nothing of what was done.
     fn is_the_same(&self) -> Result<(), JobError> {
-        match self.shared.world.unasked(&self.asked()) {
+        match self.shared.world.unreplayed_command(&self.asked()) {
             None => Ok(()),
             Some(key) => Err(JobError::Indeterminate(format!(
                 "the job's code changed: it does not ask any more for {key}, which was recorded"

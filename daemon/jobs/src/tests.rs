@@ -15,7 +15,7 @@ use crate::{JOBS, Job, NODE_JOIN, USER_INIT};
 use cluster::{Cluster, record};
 use serde_json::{Map, Value, json};
 use tiebeam_core::admit::check_params;
-use tiebeam_core::declaration::{Declaration, Secrecy, Type, Way};
+use tiebeam_core::declaration::{Declaration, ExecutionMode, ParamType, Secrecy};
 use tiebeam_proto::{Kind, Outcome, RpcError};
 
 fn all() -> Vec<&'static Job> {
@@ -59,7 +59,11 @@ fn every_declaration_is_complete() {
             let telling = telling.contains(&param.name);
             assert!(!telling || param.secrecy != Secrecy::Open, "{named} would be in the record");
         }
-        assert!(d.kind != Kind::Act || d.way == Way::Long, "{}: acts in one entry", d.name);
+        assert!(
+            d.kind != Kind::Act || d.way == ExecutionMode::Long,
+            "{}: acts in one entry",
+            d.name
+        );
         for example in examples(job) {
             let checked = check_params(d, &example);
             checked.unwrap_or_else(|error| panic!("{}: {error}", d.name));
@@ -88,7 +92,7 @@ fn wrong_parameters_are_refused_by_name_and_never_repeated() {
                     both.insert((*other).to_owned(), json!("1001"));
                     assert_eq!(refused(d, &both).field.as_deref(), Some(param.name));
                 }
-                if matches!(param.kind, Type::Dict | Type::Object) {
+                if matches!(param.kind, ParamType::Dict | ParamType::Object) {
                     continue;
                 }
                 let mut wrong = example.clone();
@@ -130,7 +134,7 @@ fn every_job_run_again_does_the_same() {
             let bad = first.outcome != Outcome::Ok;
             assert_eq!(first.error.is_some(), bad, "{name} says nothing of its end");
             assert!(job.declaration.kind != Kind::Read || first.writes.is_empty(), "{name} writes");
-            if job.declaration.way == Way::Once {
+            if job.declaration.way == ExecutionMode::Once {
                 assert!(asked.is_empty(), "{name} runs commands on the one-entry path");
                 let dry = cluster.plan(user, job, example, true);
                 assert!(dry.writes.is_empty() && dry.derived.is_empty(), "{name}");
@@ -144,12 +148,12 @@ fn every_job_run_again_does_the_same() {
 #[test]
 fn no_job_is_ok_when_a_command_of_it_is_not() {
     let mut seen = 0;
-    for job in JOBS.iter().filter(|job| job.declaration.way == Way::Long) {
+    for job in JOBS.iter().filter(|job| job.declaration.way == ExecutionMode::Long) {
         for example in examples(job).into_iter().map(Value::Object) {
             let name = job.declaration.name;
             let cluster = Cluster::furnished();
             let well = cluster.plan("root", job, example.clone(), false);
-            for wish in cluster.world.take_asked() {
+            for request in cluster.world.take_asked() {
                 for (result, outcome) in [
                     ("failed", Outcome::Failed),
                     ("timeout", Outcome::Failed),
@@ -158,12 +162,12 @@ fn no_job_is_ok_when_a_command_of_it_is_not() {
                     ("indeterminate", Outcome::Indeterminate),
                 ] {
                     let cluster = Cluster::furnished();
-                    let ended = record(&wish.key, wish.node, result, "");
-                    cluster.world.script(&wish.key, Ok(ended));
+                    let ended = record(&request.key, request.node, result, "");
+                    cluster.world.script(&request.key, Ok(ended));
                     let plan = cluster.plan("root", job, example.clone(), false);
-                    assert_eq!(plan.outcome, outcome, "{name} when {} is {result}", wish.key);
+                    assert_eq!(plan.outcome, outcome, "{name} when {} is {result}", request.key);
                     let text = plan.error.unwrap_or_default();
-                    assert!(text.contains(&format!("node {}", wish.node)), "{name}: {text}");
+                    assert!(text.contains(&format!("node {}", request.node)), "{name}: {text}");
                     let (output, all) = (plan.output.unwrap(), well.output.clone().unwrap());
                     let nodes = |output: &Value| output.as_object().map(|map| map.len());
                     assert_eq!(nodes(&output), nodes(&all), "{name} loses the other nodes");

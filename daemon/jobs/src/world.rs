@@ -6,22 +6,22 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tiebeam_core::act::Terms;
+use tiebeam_core::act::RequestPolicy;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::expiry::Now;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::{Path, State, Tree};
 use tiebeam_devices::act::Act;
-use tiebeam_devices::cell::Fault;
-use tiebeam_devices::firmware::depot::Errand;
-use tiebeam_devices::order::{Survey, Surveyed};
+use tiebeam_devices::cell::CheckFailureKind;
+use tiebeam_devices::firmware::image_requests::ImageRequest;
+use tiebeam_devices::probe_protocol::{Survey, SurveyResult};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
 /// A command that a job wants run on a node.
 #[derive(Clone, Debug, PartialEq, Default, serde::Serialize, serde::Deserialize)]
-pub struct CommandWish {
+pub struct CommandRequest {
     /// Unique within the job, never a running number: `run-n12`, `restart-n11`.
     pub key: String,
     /// The node that is to run it.
@@ -60,7 +60,7 @@ pub struct CommandWish {
     pub act: Option<Box<Act>>,
     /// For the intent; no part of the digest.
     #[serde(skip)]
-    pub terms: Terms,
+    pub terms: RequestPolicy,
 }
 
 /// Parts of a variable's name that say that its value is a secret, whatever it is.
@@ -70,7 +70,7 @@ const WORDS: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 /// Digits of a number that is no secret by itself: a port has five.
 const NUMBER_DIGITS_MAX: usize = 5;
 
-impl CommandWish {
+impl CommandRequest {
     /// The values of variables that are withheld from its output.
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
         let others = self.env.iter().filter(|(name, _)| !self.env_public.contains(name));
@@ -116,7 +116,7 @@ pub struct CheckedCertificate {
 
 /// What `cert_update` hands over for checking.
 #[derive(Clone, Debug, Default)]
-pub struct CertificateOffer {
+pub struct CertificateInput {
     /// The private key, PEM.
     pub key: String,
     /// The certificate or chain, PEM.
@@ -134,7 +134,7 @@ pub struct CertificateOffer {
 
 /// What `debug_collect` wants gathered.
 #[derive(Clone, Debug)]
-pub struct DebugWish {
+pub struct DebugRequest {
     /// Of which nodes.
     pub nodes: Vec<u32>,
     /// From then on; a day back, if nobody says.
@@ -147,7 +147,7 @@ pub struct DebugWish {
 
 /// A part of a job that is a job of its own: for changes of which one job makes one only.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Part {
+pub struct ChildJob {
     /// Its name.
     pub job: &'static str,
     /// Its parameters.
@@ -157,12 +157,12 @@ pub struct Part {
     /// Seconds that it may take.
     pub deadline_s: u64,
     /// How the part hangs on its whole.
-    pub bond: Bond,
+    pub child_options: ChildOptions,
 }
 
 /// How a part hangs on its whole.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Bond {
+pub struct ChildOptions {
     /// Whether the part outlives a whole that is to stop. The whole then gets the record so far.
     pub goes_on: bool,
     /// The permits that the part inherits.
@@ -171,20 +171,20 @@ pub struct Bond {
     pub paid: Option<u64>,
 }
 
-impl Part {
+impl ChildJob {
     /// A part that only writes a revision, and is known by its job's name.
-    pub fn short(job: &'static str, params: Value, bond: &Bond) -> Part {
-        let (params, bond) = (
+    pub fn short(job: &'static str, params: Value, child_options: &ChildOptions) -> ChildJob {
+        let (params, child_options) = (
             params.as_object().cloned().unwrap_or_default(),
-            Bond { goes_on: false, ..bond.clone() },
+            ChildOptions { goes_on: false, ..child_options.clone() },
         );
-        Part { job, params, key: job.to_owned(), deadline_s: 600, bond }
+        ChildJob { job, params, key: job.to_owned(), deadline_s: 600, child_options }
     }
 }
 
 /// One run of the daemon on a member.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-pub struct Life {
+pub struct DaemonInstance {
     /// Tells this run from every other one.
     pub run: String,
     /// The daemon's version.
@@ -197,7 +197,7 @@ pub struct Life {
 
 /// What was gathered.
 #[derive(Clone, Debug)]
-pub struct DebugFound {
+pub struct DebugArchive {
     /// The archive, on the master.
     pub file: String,
     /// Its size.
@@ -242,7 +242,7 @@ pub trait World: Send + Sync {
     /// A job, live or archived; `None` if there is none of this id.
     fn job(&self, id: &str) -> Result<Option<Seen>, JobError>;
     /// The last job before this one that was called alike and went well.
-    fn worked_before(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
+    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
     /// The configuration at a kept revision.
     fn tree_at(&self, revision: u64) -> Result<Tree, JobError>;
     /// What is known of a node that answers: version, applied index, uptime, load, disk, …
@@ -250,7 +250,7 @@ pub trait World: Send + Sync {
     /// `online`, `offline`, `joining`; a suspended node is told from the configuration.
     fn node_state(&self, node: u32) -> &'static str;
     /// Whether a node has spoken after this cluster time. A dead node stays `online` for a moment.
-    fn is_heard_since(&self, _node: u32, _since_us: u64) -> bool {
+    fn seen_since(&self, _node: u32, _since_us: u64) -> bool {
         true
     }
     /// When a node booted, if known, as RFC 3339.
@@ -260,21 +260,24 @@ pub trait World: Send + Sync {
     /// Waits until `node` has published at least `revision`; false after `timeout_s`.
     fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool>;
     /// Checks a certificate before it is used.
-    fn check_certificate(&self, offer: &CertificateOffer) -> Result<CheckedCertificate, JobError>;
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError>;
     /// The certificates in use: of clients' port, of this node, of the cluster's authority.
     fn certificates(&self) -> Value;
     /// Verifies the whole kept history against the chain.
     fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>>;
     /// Runs a command, for [`Run::command`](crate::Run::command), which notes what a job asks for:
     /// intent, start, result, each durable. Returns its recorded result at once if it has one.
-    fn command(&self, wish: CommandWish) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
+    fn command(
+        &self,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
     /// This job as the newest State has it; `None` if it is done in one entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
         None
     }
     /// Cluster time. A decision that rests on it has to be recorded.
     fn clock_us(&self) -> u64 {
-        self.newest().clock_us
+        self.latest_state().clock_us
     }
     /// The moment by which permits and tokens expire.
     fn expiry_clock(&self) -> Now {
@@ -285,16 +288,26 @@ pub trait World: Send + Sync {
         Box::pin(async move { Err(JobError::Failed(format!("{lock} cannot be taken here"))) })
     }
     /// Has a member look at devices. The log gets nothing of a survey.
-    fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, Surveyed> {
+    fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, SurveyResult> {
         let _ = (node, survey);
-        Box::pin(async { Err(Fault::Failed.because("no device can be reached from here")) })
+        Box::pin(async {
+            Err(CheckFailureKind::Failed.because("no device can be reached from here"))
+        })
     }
     /// Has a member do something with its image files. The log gets nothing of that.
-    fn errand(&self, _node: u32, _errand: Errand) -> BoxFuture<'static, Result<Value, String>> {
+    fn image_request(
+        &self,
+        _node: u32,
+        _request: ImageRequest,
+    ) -> BoxFuture<'static, Result<Value, String>> {
         Box::pin(async { Err("there are no images here".to_owned()) })
     }
     /// The daemon's run on a member, which restarts if that run is `_ending`.
-    fn life(&self, _node: u32, _ending: String) -> BoxFuture<'static, Option<Life>> {
+    fn daemon_instance(
+        &self,
+        _node: u32,
+        _ending: String,
+    ) -> BoxFuture<'static, Option<DaemonInstance>> {
         Box::pin(async { None })
     }
     /// Sends a test message through a feed.
@@ -310,12 +323,12 @@ pub trait World: Send + Sync {
         None
     }
     /// Why the master's last try failed at what it owes: the return of a `held` device, a `feed`.
-    fn arrear(&self, _kind: &str, _subject: &str) -> Option<String> {
+    fn last_retry_error(&self, _kind: &str, _subject: &str) -> Option<String> {
         None
     }
     /// A command that an earlier run of this job recorded and that is not among those that this run
     /// asked for, if there is one.
-    fn unasked(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         let _ = asked;
         None
     }
@@ -333,26 +346,29 @@ pub trait World: Send + Sync {
     ///
     /// # Errors
     /// It made no job.
-    fn part(&self, part: Part) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
+    fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
     /// SHA-256 of the certificate of the cluster's authority, hex: what a token to join carries.
     fn ca_fingerprint(&self) -> Result<String, JobError>;
     /// The newest State, for jobs that wait for something: what a job decides comes from the State
     /// that it was given.
-    fn newest(&self) -> Arc<State>;
+    fn latest_state(&self) -> Arc<State>;
     /// Whether a member has applied nearly everything that this node has: what makes a voter of it
     /// costs the others nothing.
     fn caught_up(&self, node: u32) -> bool;
     /// Waits, but not once the job is to stop.
-    fn pause(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
+    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
     /// The node that was the master when the job was submitted.
     fn submitted_to(&self) -> u32;
     /// Hands leadership to the first of these members that takes it, or, if none is named, to the
     /// voter that is furthest. The error says why nobody took it; without one this node leads no
     /// more, the job goes on on the new master from its start, and whatever this run comes to is
     /// lost.
-    fn hand_over(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>>;
+    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>>;
     /// Gathers what helps to find a fault into one archive, without secrets.
-    fn collect_debug(&self, wish: DebugWish) -> BoxFuture<'static, Result<DebugFound, JobError>>;
+    fn collect_debug(
+        &self,
+        request: DebugRequest,
+    ) -> BoxFuture<'static, Result<DebugArchive, JobError>>;
     /// Tells how far the job is; best effort.
     fn progress(&self, percent: u8, text: &str);
 }

@@ -1,12 +1,18 @@
 //! Finding a credential in an order.
 
-use tiebeam_devices::cell::{Fault, Miss};
-use tiebeam_devices::order::{Login, Logins};
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::probe_protocol::{DeviceCredential, DeviceCredentials};
 
 /// The credential of this name, with its secret.
-pub fn login<'a>(logins: &'a Logins, name: Option<&String>) -> Result<&'a Login, Miss> {
-    let name =
-        name.ok_or_else(|| Fault::Failed.because("the device's entry names no credential"))?;
+pub fn login<'a>(
+    logins: &'a DeviceCredentials,
+    name: Option<&String>,
+) -> Result<&'a DeviceCredential, CheckFailure> {
+    let name = name.ok_or_else(|| {
+        CheckFailureKind::Failed.because("the device's entry names no credential")
+    })?;
     let login = logins.get(name).filter(|login| !login.secret.is_empty());
-    login.ok_or_else(|| Fault::Failed.because(format!("{name} has no secret; run credential_set")))
+    login.ok_or_else(|| {
+        CheckFailureKind::Failed.because(format!("{name} has no secret; run credential_set"))
+    })
 }

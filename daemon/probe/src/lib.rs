@@ -6,32 +6,32 @@
 //!
 //! `survey` divides a request among the devices, and `look` gets the cells of one device from
 //! `echo`, `net`, `ssh`, `bmc` and `program`. `slurm` asks the scheduler. A `cycle` goes by `bmc`
-//! or `snmp`, and nothing is sent after the [`expiry`].
+//! or `snmp`, and nothing is sent after the [`deadline`].
 //!
 //! This crate is on the request path: whatever a device answers costs one cell, never a panic.
 
 mod act;
 mod bmc;
-mod child;
+mod cache;
+mod checks;
 mod credential;
-mod cycle;
-mod echo;
-mod evidence;
-pub mod expiry;
+pub mod deadline;
+pub mod http_client;
+mod image_import;
 mod limits;
-mod load;
-mod look;
-mod memo;
 mod net;
+mod ping;
+mod power_cycle;
 mod program;
-mod scope;
+mod report;
 mod serve;
 mod slurm;
 mod snmp;
 mod ssh;
+mod subprocess;
 mod survey;
+mod survey_context;
 mod vcenter;
-pub mod web;
 
 pub use bmc::PAUSE_AFTER_DENIAL;
 
@@ -67,7 +67,7 @@ pub fn main() -> ExitCode {
     let code = match std::env::args().nth(2).as_deref() {
         Some(SURVEY) => runtime.block_on(serve::serve()),
         Some(ACT) => runtime.block_on(act::main()),
-        Some(LOAD) => runtime.block_on(load::main()),
+        Some(LOAD) => runtime.block_on(image_import::main()),
         _ => {
             eprintln!("tiebeamd: the daemon starts this itself; see `tiebeam devices --help`");
             ExitCode::from(2)

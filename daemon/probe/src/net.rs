@@ -4,7 +4,7 @@ use crate::limits::with_socket;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tiebeam_devices::cell::{self, Cell, Fault, Miss};
+use tiebeam_devices::cell::{self, Cell, CheckFailure, CheckFailureKind};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
@@ -24,22 +24,24 @@ pub async fn addresses(host: &str) -> Vec<IpAddr> {
 }
 
 /// The address to talk to. A name that nobody knows says nothing of the device, so it is `failed`.
-pub async fn resolve(host: &str, port: u16) -> Result<SocketAddr, Miss> {
+pub async fn resolve(host: &str, port: u16) -> Result<SocketAddr, CheckFailure> {
     let first = addresses(host).await.first().map(|ip| SocketAddr::new(*ip, port));
-    first.ok_or_else(|| Fault::Failed.because(format!("the name {host} cannot be resolved")))
+    first.ok_or_else(|| {
+        CheckFailureKind::Failed.because(format!("the name {host} cannot be resolved"))
+    })
 }
 
 /// Opens a connection.
-pub async fn connect(address: SocketAddr) -> Result<TcpStream, Miss> {
+pub async fn connect(address: SocketAddr) -> Result<TcpStream, CheckFailure> {
     let connected = timeout(CONNECT, TcpStream::connect(address)).await;
     let stream = connected.map_err(io::Error::from).flatten().map_err(|error| {
         let port = address.port();
         match error.kind() {
             ErrorKind::ConnectionRefused => {
-                Fault::Refused.because(format!("port {port} is closed"))
+                CheckFailureKind::Refused.because(format!("port {port} is closed"))
             }
             ErrorKind::TimedOut | ErrorKind::HostUnreachable => {
-                Fault::Silent.because(format!("no answer on port {port}"))
+                CheckFailureKind::Silent.because(format!("no answer on port {port}"))
             }
             _ => unreachable(&error),
         }
@@ -49,8 +51,8 @@ pub async fn connect(address: SocketAddr) -> Result<TcpStream, Miss> {
 }
 
 /// The cell of a look that did not leave this member.
-pub fn unreachable(error: &io::Error) -> Miss {
-    Fault::Failed.because(format!("this member cannot send there (see `via`): {error}"))
+pub fn unreachable(error: &io::Error) -> CheckFailure {
+    CheckFailureKind::Failed.because(format!("this member cannot send there (see `via`): {error}"))
 }
 
 /// Whether a TCP port accepts.
@@ -64,7 +66,7 @@ pub async fn is_answered(
     socket: &UdpSocket,
     (address, request): (SocketAddr, &[u8]),
     fits: impl Fn(&[u8]) -> bool,
-) -> Result<bool, Miss> {
+) -> Result<bool, CheckFailure> {
     socket.connect(address).await.map_err(|error| unreachable(&error))?;
     let mut buffer = [0; 256];
     for _ in 0..2 {

@@ -4,8 +4,8 @@ use crate::survey;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::process::ExitCode;
-use tiebeam_devices::cell::Fault;
-use tiebeam_devices::order::Surveyed;
+use tiebeam_devices::cell::CheckFailureKind;
+use tiebeam_devices::probe_protocol::SurveyResult;
 use tokio::sync::mpsc;
 
 /// A thousand handshakes and logins must not slow the daemon's other calls down.
@@ -36,12 +36,14 @@ pub async fn serve() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-async fn answer(line: &str) -> (Value, Surveyed) {
+async fn answer(line: &str) -> (Value, SurveyResult) {
     let request: Value = serde_json::from_str(line).unwrap_or_default();
     let number = request["number"].clone();
     match serde_json::from_value(request) {
         Ok(request) => (number, survey::run(request).await),
         // The error might quote a secret.
-        Err(_) => (number, Err(Fault::Failed.because("this version cannot read the survey"))),
+        Err(_) => {
+            (number, Err(CheckFailureKind::Failed.because("this version cannot read the survey")))
+        }
     }
 }

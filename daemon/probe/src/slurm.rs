@@ -1,14 +1,14 @@
 //! Slurm: one `sinfo` and one `squeue` for all of its nodes, and `scontrol` to change one.
 
-use crate::evidence::{Done, tell};
-use crate::{child, expiry};
+use crate::report::{Done, print_line};
+use crate::{deadline, subprocess};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::act::{Draining, NOT_RESPONDING, REASON_KEPT};
-use tiebeam_devices::cell::{self, Fault, Miss};
+use tiebeam_devices::act::{DrainRequest, NOT_RESPONDING, REASON_KEPT};
+use tiebeam_devices::cell::{self, CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::order::{Finding, Surveyed};
+use tiebeam_devices::probe_protocol::{DeviceReport, SurveyResult};
 use tiebeam_devices::{hostlist, slurm};
 
 /// Without a controller Slurm's programs try again for minutes.
@@ -21,81 +21,85 @@ const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 const RECORD: char = '\u{1e}';
 
 /// Runs one of Slurm's programs and returns its output.
-async fn call(program: &str, arguments: &[&str]) -> Result<String, Miss> {
-    let mut command = child::command(program);
+async fn call(program: &str, arguments: &[&str]) -> Result<String, CheckFailure> {
+    let mut command = subprocess::command(program);
     command.args(arguments).env("TZ", "UTC");
-    let ended = child::run(
+    let ended = subprocess::run(
         command,
         if program == "squeue" { QUEUE_LIMIT } else { LIMIT },
         OUTPUT_BYTES_MAX,
     )
     .await?;
     if ended.is_late || ended.errors.contains("Unable to contact slurm controller") {
-        return Err(Fault::Silent.because("Slurm's controller does not answer"));
+        return Err(CheckFailureKind::Silent.because("Slurm's controller does not answer"));
     }
     match ended.status {
         Some(0) => Ok(ended.output),
-        _ => Err(Fault::Failed.because(format!("{program} failed: {}", ended.complaint()))),
+        _ => {
+            Err(CheckFailureKind::Failed
+                .because(format!("{program} failed: {}", ended.complaint())))
+        }
     }
 }
 
 /// The cells `slurm`, `reason` and `since` by Slurm's names of its nodes.
-pub async fn ask() -> Surveyed {
+pub async fn sinfo() -> SurveyResult {
     let format = format!("{RECORD}%N|%T|%H|%E");
     Ok(read(&call("sinfo", &["--noheader", "--all", "--Node", "--format", &format]).await?))
 }
 
 /// The same with the cell `jobs`. A node's state does not show a job that is suspended.
-pub async fn ask_with_jobs() -> Surveyed {
-    let mut nodes = ask().await?;
+pub async fn ask_with_jobs() -> SurveyResult {
+    let mut nodes = sinfo().await?;
     let counts = count_jobs().await;
     for (name, finding) in &mut nodes {
         let count = counts.as_ref().map(|counts| json!(counts.get(name).unwrap_or(&0)));
-        finding.cells.insert(Check::Jobs, count.map_err(Miss::clone));
+        finding.cells.insert(Check::Jobs, count.map_err(CheckFailure::clone));
     }
     Ok(nodes)
 }
 
-async fn count_jobs() -> Result<BTreeMap<String, u64>, Miss> {
+async fn count_jobs() -> Result<BTreeMap<String, u64>, CheckFailure> {
     // By default `squeue` lists every job that has not ended. A pending job has no nodes.
     let queue = call("squeue", &["--noheader", "--all", "--format", "%N"]).await?;
     let mut counts = BTreeMap::new();
     for list in queue.lines() {
         let names = hostlist::expand(list);
-        let names = names.map_err(|why| Fault::Failed.because(format!("squeue: {why}")))?;
+        let names =
+            names.map_err(|why| CheckFailureKind::Failed.because(format!("squeue: {why}")))?;
         names.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
     }
     Ok(counts)
 }
 
 /// Drains or resumes a node, and never overwrites or lifts a person's drain.
-pub async fn change(change: Draining, node: &str, ours: &str) -> Done {
-    let found = ask().await?.remove(node);
-    let found = found.ok_or_else(|| Fault::Failed.because("Slurm has no such node"))?;
+pub async fn change(change: DrainRequest, node: &str, ours: &str) -> Done {
+    let found = sinfo().await?.remove(node);
+    let found = found.ok_or_else(|| CheckFailureKind::Failed.because("Slurm has no such node"))?;
     let state = found.value(&Check::Slurm).as_str().unwrap_or_default();
     let reason = found.value(&Check::Reason).as_str();
     let mark = format!("Reason={ours}");
     let same_reason = format!("Reason={}", reason.unwrap_or_default());
     let is_ours = |reason: &str| slurm::drain_job(reason) == slurm::drain_job(ours);
     let update: &[&str] = match (change, reason) {
-        (Draining::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &mark],
-        (Draining::Drain, Some(reason)) if slurm::takes_jobs(state) => {
+        (DrainRequest::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &mark],
+        (DrainRequest::Drain, Some(reason)) if slurm::takes_jobs(state) => {
             &["State=DRAIN", &format!("Reason={}", slurm::with_former_reason(ours, reason))]
         }
         // The reason may belong to a person's drain that the state's word hides.
-        (Draining::Drain, Some(_)) if !slurm::is_out_of_service(state) => {
+        (DrainRequest::Drain, Some(_)) if !slurm::is_out_of_service(state) => {
             &["State=DRAIN", &same_reason]
         }
-        (Draining::Undrain, Some(reason)) if is_ours(reason) => &["State=UNDRAIN"],
-        (Draining::Resume, Some(reason)) if slurm::is_of_restart(reason) => &["State=RESUME"],
+        (DrainRequest::Undrain, Some(reason)) if is_ours(reason) => &["State=UNDRAIN"],
+        (DrainRequest::Resume, Some(reason)) if slurm::is_of_restart(reason) => &["State=RESUME"],
         (_, None) => return Ok(true),
         (_, Some(reason)) => {
-            tell(format!("{REASON_KEPT}{reason}"));
+            print_line(format!("{REASON_KEPT}{reason}"));
             return Ok(true);
         }
     };
-    expiry::check(2 * LIMIT.as_secs())?;
-    if change == Draining::Resume && state.starts_with("drained") {
+    deadline::check(2 * LIMIT.as_secs())?;
+    if change == DrainRequest::Resume && state.starts_with("drained") {
         // slurmd may start after sshd, and Slurm would then call the restart unexpected. Of a node
         // that is resumed from down, Slurm expects a new start.
         set(node, &["State=DOWN", &mark]).await;
@@ -105,12 +109,14 @@ pub async fn change(change: Draining, node: &str, ours: &str) -> Done {
 
 async fn set(node: &str, update: &[&str]) -> bool {
     let said = call("scontrol", &[&["update", &format!("NodeName={node}")], update].concat()).await;
-    tell(said.as_ref().map_or_else(Miss::to_string, |_| format!("sent {}", update[0])));
+    print_line(
+        said.as_ref().map_or_else(CheckFailure::to_string, |_| format!("sent {}", update[0])),
+    );
     said.is_ok()
 }
 
 /// A node in two partitions is printed twice, and is one entry.
-fn read(output: &str) -> BTreeMap<String, Finding> {
+fn read(output: &str) -> BTreeMap<String, DeviceReport> {
     let node = |record: &str| {
         let [name, state, since, reason] = record.splitn(4, '|').collect::<Vec<_>>()[..] else {
             return None;
@@ -124,7 +130,7 @@ fn read(output: &str) -> BTreeMap<String, Finding> {
             (Check::Reason, json!(reason)),
         ];
         let cells = cells.map(|(check, value)| (check, Ok(value))).into();
-        Some((name.trim().to_owned(), Finding { cells, ..Finding::default() }))
+        Some((name.trim().to_owned(), DeviceReport { cells, ..DeviceReport::default() }))
     };
     output.split(RECORD).filter_map(node).collect()
 }

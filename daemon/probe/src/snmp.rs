@@ -4,9 +4,9 @@ use crate::{credential, net};
 use snmp2::{AsyncSession, Oid, Value};
 use std::time::Duration;
 use tiebeam_devices::act::Power;
-use tiebeam_devices::cell::{Fault, Miss};
-use tiebeam_devices::order::Logins;
-use tiebeam_devices::pdu::{Feed, Switch};
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::pdu::{PowerFeed, Switch};
+use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// Time for an answer.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -18,12 +18,12 @@ fn number(switch: &Switch, power: Power) -> i64 {
 }
 
 /// The outlet's power. A value that is neither on nor off is an error: it could confirm nothing.
-pub async fn read(feed: &Feed, logins: &Logins) -> Result<Power, Miss> {
+pub async fn read(feed: &PowerFeed, logins: &DeviceCredentials) -> Result<Power, CheckFailure> {
     let Switch { oid, on, off, .. } = &feed.status;
     let value = ask(feed, logins, oid, None).await?;
     let power = [Power::On, Power::Off].into_iter().find(|one| number(&feed.status, *one) == value);
     power.ok_or_else(|| {
-        Fault::Failed.because(format!(
+        CheckFailureKind::Failed.because(format!(
             "{} reads {value}, which is neither on ({on}) nor off ({off}); see `pdu.status`",
             feed.name
         ))
@@ -31,15 +31,25 @@ pub async fn read(feed: &Feed, logins: &Logins) -> Result<Power, Miss> {
 }
 
 /// Switches the outlet.
-pub async fn set(feed: &Feed, logins: &Logins, to: Power) -> Result<(), Miss> {
+pub async fn set(
+    feed: &PowerFeed,
+    logins: &DeviceCredentials,
+    to: Power,
+) -> Result<(), CheckFailure> {
     let off_oid = feed.control.off_oid.as_ref().filter(|_| to == Power::Off);
     let oid = off_oid.unwrap_or(&feed.control.oid);
     ask(feed, logins, oid, Some(number(&feed.control, to))).await.map(drop)
 }
 
-async fn ask(feed: &Feed, logins: &Logins, object: &[u64], new: Option<i64>) -> Result<i64, Miss> {
-    let failed =
-        |why: &dyn std::fmt::Display| Fault::Failed.because(format!("{}: {why}", feed.name));
+async fn ask(
+    feed: &PowerFeed,
+    logins: &DeviceCredentials,
+    object: &[u64],
+    new: Option<i64>,
+) -> Result<i64, CheckFailure> {
+    let failed = |why: &dyn std::fmt::Display| {
+        CheckFailureKind::Failed.because(format!("{}: {why}", feed.name))
+    };
     let community = credential::login(logins, Some(&feed.credential))?.secret.as_bytes();
     let address = net::resolve(&feed.address.host, feed.address.port.unwrap_or_default()).await?;
     let oid = Oid::from(object).map_err(|_| failed(&"its `oid` is malformed"))?;
@@ -62,5 +72,6 @@ async fn ask(feed: &Feed, logins: &Logins, object: &[u64], new: Option<i64>) -> 
             return answer;
         }
     }
-    Err(Fault::Silent.because(format!("{}: no answer to SNMP, or a wrong community", feed.name)))
+    Err(CheckFailureKind::Silent
+        .because(format!("{}: no answer to SNMP, or a wrong community", feed.name)))
 }

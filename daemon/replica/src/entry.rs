@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 /// A position in the replicated log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Mark {
+pub struct LogPosition {
     /// Log index; 0 is before the first entry.
     pub index: u64,
     /// Term of the entry at that index; 0 if there is none.
@@ -41,8 +41,8 @@ pub struct Entry {
 
 impl Entry {
     /// Its position.
-    pub fn mark(&self) -> Mark {
-        Mark { index: self.index, term: self.term }
+    pub fn mark(&self) -> LogPosition {
+        LogPosition { index: self.index, term: self.term }
     }
 }
 
@@ -57,13 +57,13 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// What is persisted as one: one write, and one sync if [`Group::must_sync`].
+/// What is persisted as one: one write, and one sync if [`WriteBatch::must_sync`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Group {
+pub struct WriteBatch {
     /// Number of the group, counted up by the node; named again in [`crate::Input::Persisted`].
     pub number: u64,
     /// A snapshot took the place of the whole log: entries begin behind this position.
-    pub reset: Option<Mark>,
+    pub reset: Option<LogPosition>,
     /// The hard state, if it changed.
     pub hard_state: Option<HardState>,
     /// Entries in order of index. The first one may lie inside the log: it and all that followed

@@ -6,9 +6,9 @@
 //! # The parts
 //!
 //! * [`Node`] decides: it owns raft, takes [`Input`]s and gives [`Output`]s. No I/O at all.
-//! * [`log::Log`] persists: one write and one sync per group, over a [`seams::Disk`].
+//! * [`log::Log`] persists: one write and one sync per group, over a [`env::Disk`].
 //! * [`snapshot`] and [`recovery`] turn files into what a node starts with.
-//! * [`drive::Drive`] runs all of it on one thread, for simulations and tests of one node.
+//! * [`test_driver::TestDriver`] runs all of it on one thread, for simulations and tests of one node.
 //!
 //! The daemon has a thread for each: the raft thread owns the node, the log-writer thread owns the
 //! log, the apply thread owns the state. All three are this loop, cut at its queues:
@@ -69,22 +69,22 @@
 //! 4. Apply in order; assert `entry.index == applied + 1`. For an entry of kind `Conf`, send
 //!    `ConfApplied` before the `Applied` that covers it.
 //! 5. A snapshot is durable before `SnapshotTaken`, and the log's prefix is dropped after that, up
-//!    to what [`prefix::Prefix`] says and [`snapshot::oldest_kept`] at most.
-//! 6. Hand proposals in while [`Node::takes_proposals`]; what comes meanwhile is the next round.
+//!    to what [`compaction::Compaction`] says and [`snapshot::oldest_kept`] at most.
+//! 6. Hand proposals in while [`Node::accepts_proposals`]; what comes meanwhile is the next round.
 //! 7. Members that [`Node::untold`] names are sent [`Input::TellCommit`] soon: else they learn of a
 //!    commit with the next entries or heartbeat.
 //! 8. A panic out of a node or a log ends the process: its memory may contradict its log.
 
-pub mod drive;
+pub mod compaction;
 pub mod entry;
+pub mod env;
 pub mod log;
 mod logger;
 pub mod membership;
 pub mod node;
-pub mod prefix;
 pub mod recovery;
-pub mod seams;
 pub mod snapshot;
+pub mod test_driver;
 
-pub use entry::{Entry, EntryKind, Group, HardState, Mark};
+pub use entry::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
 pub use node::{Envelope, Halt, Input, Node, NodeSettings, Output, Refusal, Role, RoleReport};

@@ -13,24 +13,24 @@
 //! **What stays open.** Rot inside the very last group together with a power cut before the next
 //! sync looks like a torn tail, since the mark for a group becomes durable with the next sync.
 
+mod error;
 mod format;
+mod preallocate;
 mod replay;
-mod report;
 mod scan;
-mod supply;
 #[cfg(test)]
 mod tests;
 
-use crate::entry::{Entry, Group, HardState, Mark};
-use crate::seams::{Disk, DiskError, FileId, OpenMode, Rng};
+use crate::entry::{Entry, HardState, LogPosition, WriteBatch};
+use crate::env::{Disk, DiskError, FileId, OpenMode, Rng};
+pub use error::{Damage, DamageReason, Finding, FindingKind, LogError};
 use format::{
     Encoder, HARD_STATE_BYTES, HEAD_OFFSETS, Head, LINK_BYTES, Link, RECORD_HEADER, RECORDS_START,
     RecordKind,
 };
-pub use report::{Damage, DamageReason, Finding, FindingKind, LogError};
-use scan::{Found, Scan};
+use preallocate::{Prepared, SegmentAllocator};
+use scan::{Scan, ScannedSegment};
 use std::collections::VecDeque;
-use supply::{Prepared, Supply};
 
 /// Sizes of the log.
 #[derive(Debug, Clone)]
@@ -56,7 +56,7 @@ pub struct Recovered {
     /// The last hard state; its commit never points behind the last entry.
     pub hard_state: HardState,
     /// Position before the first entry.
-    pub floor: Mark,
+    pub floor: LogPosition,
     /// All entries in order.
     pub entries: Vec<Entry>,
     /// Bytes behind the last valid record that were cut off, as far as they can be told from the
@@ -66,7 +66,7 @@ pub struct Recovered {
 
 impl Recovered {
     /// Position of the last entry.
-    pub fn last(&self) -> Mark {
+    pub fn last(&self) -> LogPosition {
         self.entries.last().map_or(self.floor, Entry::mark)
     }
 }
@@ -130,8 +130,8 @@ pub struct Log<D> {
     current: Current,
     /// End and last checksum of the segment before the current one.
     previous: (u64, u32),
-    supply: Supply,
-    last: Mark,
+    supply: SegmentAllocator,
+    last: LogPosition,
     hard_state: HardState,
     announced: bool,
     poisoned: bool,
@@ -181,7 +181,7 @@ impl<D: Disk> Log<D> {
         // A name or record that survived a killed process need not survive a power cut yet.
         disk.sync_folder(folder)?;
         let next_sequence = found.segments.last().map_or(1, |last| last.sequence + 1);
-        let mut supply = Supply::new(folder, settings.segment_bytes, next_sequence);
+        let mut supply = SegmentAllocator::new(folder, settings.segment_bytes, next_sequence);
         supply.adopt_spares(&mut disk, std::mem::take(&mut found.spares))?;
         let open_at = found.segments.iter().rposition(|one| one.linked).unwrap_or(0);
         let after = found.segments.split_off(open_at.min(found.segments.len()));
@@ -200,7 +200,7 @@ impl<D: Disk> Log<D> {
         let mut sealed = VecDeque::new();
         for one in found.segments {
             previous = (one.end, one.chain);
-            let Found { path, sequence, file_len, max_index, .. } = one;
+            let ScannedSegment { path, sequence, file_len, max_index, .. } = one;
             sealed.push_back(Sealed { path, sequence, file_len, max_index });
         }
         let mut log = Log {
@@ -245,7 +245,7 @@ impl<D: Disk> Log<D> {
     ///
     /// If the entries do not follow what is in the log: the node has a bug, and going on would
     /// write it down.
-    pub fn append(&mut self, group: &Group) -> Result<(), LogError> {
+    pub fn append(&mut self, group: &WriteBatch) -> Result<(), LogError> {
         if self.poisoned {
             return Err(LogError::Poisoned);
         }
@@ -291,7 +291,7 @@ impl<D: Disk> Log<D> {
             }
             self.disk.crash_point("log.compact.before").map_err(LogError::Compact)?;
             self.supply
-                .give_back(&mut self.disk, &oldest.path, oldest.sequence, oldest.file_len)
+                .recycle(&mut self.disk, &oldest.path, oldest.sequence, oldest.file_len)
                 .map_err(LogError::Compact)?;
             self.sealed.pop_front();
             self.disk.crash_point("log.compact.after").map_err(LogError::Compact)?;
@@ -310,7 +310,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Position of the last entry written.
-    pub fn last(&self) -> Mark {
+    pub fn last(&self) -> LogPosition {
         self.last
     }
 
@@ -324,7 +324,7 @@ impl<D: Disk> Log<D> {
         self.poisoned
     }
 
-    fn assert_follows(&self, group: &Group) {
+    fn assert_follows(&self, group: &WriteBatch) {
         let mut last = group.reset.map_or(self.last.index, |reset| reset.index);
         for (nth, entry) in group.entries.iter().enumerate() {
             let follows = entry.index == last + 1 || (nth == 0 && entry.index <= last);
@@ -333,7 +333,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    fn write(&mut self, group: &Group) -> Result<(), DiskError> {
+    fn write(&mut self, group: &WriteBatch) -> Result<(), DiskError> {
         let payloads: usize = group.entries.iter().map(|entry| entry.payload.len()).sum();
         let headers = (group.entries.len() + 5) * RECORD_HEADER;
         let bytes = payloads + headers + LINK_BYTES + 2 * HARD_STATE_BYTES;
@@ -351,7 +351,7 @@ impl<D: Disk> Log<D> {
         self.disk.crash_point("log.write.after")
     }
 
-    fn encode(&mut self, group: &Group, bytes: usize) {
+    fn encode(&mut self, group: &WriteBatch, bytes: usize) {
         self.buffer.clear();
         self.buffer.reserve(bytes);
         let current = &mut self.current;
@@ -457,7 +457,7 @@ impl Current {
 
     fn reopen<D: Disk>(
         disk: &mut D,
-        found: Found,
+        found: ScannedSegment,
         settings: &LogSettings,
     ) -> Result<Current, DiskError> {
         let (end, chain, max_index, linked) =
@@ -471,9 +471,9 @@ impl Current {
     }
 }
 
-fn prepared<D: Disk>(disk: &mut D, found: Found) -> Result<Prepared, DiskError> {
+fn prepared<D: Disk>(disk: &mut D, found: ScannedSegment) -> Result<Prepared, DiskError> {
     let file = disk.open(&found.path, OpenMode::Write)?;
-    let Found { path, sequence, file_len, head, head_slot, .. } = found;
+    let ScannedSegment { path, sequence, file_len, head, head_slot, .. } = found;
     Ok(Prepared { file, path, sequence, file_len, head, head_slot })
 }
 

@@ -14,37 +14,37 @@
 //! its own. Both are fatal for the node: the shell lets the process end, and recovery decides.
 //! Nothing a peer or a client can send reaches one of them ([`Node::receive`] filters messages).
 
-#[cfg(test)]
-mod bus;
+mod apply_gate;
+mod batching;
 mod campaign;
 #[cfg(test)]
 mod chaos;
-mod held;
-mod members;
-mod pace;
-mod ports;
+mod conf_change;
+mod disk_stall;
+mod messages;
 mod priority;
-mod reads;
-mod screen;
+mod read_index;
 mod settings;
-mod stall;
-mod tail;
+mod storage;
+#[cfg(test)]
+mod test_network;
 #[cfg(test)]
 mod tests;
+mod validate;
 
-use crate::entry::{Entry, Group, HardState, Mark};
+use crate::entry::{Entry, HardState, LogPosition, WriteBatch};
 use crate::logger::logger;
 use crate::membership::Membership;
 use crate::recovery::Start;
 use bytes::Bytes;
-pub use ports::{Envelope, Halt, Input, Output, PeerReport, Refusal, Role, RoleReport, Status};
+pub use messages::{Envelope, Halt, Input, Output, PeerReport, Refusal, Role, RoleReport, Status};
 use protobuf::Message as _;
 use raft::eraftpb::{self, ConfChangeV2, MessageType};
 use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
-use reads::Reads;
+use read_index::PendingReads;
 pub use settings::{NodeError, NodeSettings};
 use std::collections::{BTreeMap, VecDeque};
-use tail::Tail;
+use storage::MemStorage;
 
 /// A group that the log writer has, and what waits for it.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ struct Unpersisted {
 /// A node of the raft group.
 pub struct Node {
     settings: NodeSettings,
-    raw: RawNode<Tail>,
+    raw: RawNode<MemStorage>,
     membership: Membership,
     unpersisted: VecDeque<Unpersisted>,
     /// The group that makes this node's newest term durable, until it has.
@@ -79,7 +79,7 @@ pub struct Node {
     /// they are committed.
     held: VecDeque<(u64, Vec<Entry>)>,
     conf_waiting: BTreeMap<u64, ConfChangeV2>,
-    reads: Reads,
+    reads: PendingReads,
     ticks: u64,
     /// Elections that this node began.
     elections: u64,
@@ -116,16 +116,20 @@ impl Node {
             return Err(NodeError::LogDoesNotFit { floor, last, snapshot: applied });
         }
         // The commit index is not synced, so it may be older than the snapshot; raft panics then.
-        let proven = held::proven_commit(&entries);
+        let proven = apply_gate::proven_commit(&entries);
         hard_state.commit = hard_state.commit.max(proven).clamp(applied, last.index);
         let membership = snapshot.membership;
-        let mut tail = Tail::new(floor, &entries, hard_state, membership.clone());
+        let mut tail = MemStorage::new(floor, &entries, hard_state, membership.clone());
         tail.set_snapshot(snapshot.mark, &membership, Bytes::new());
         let raw = RawNode::new(&settings.raft_config(applied), tail, &logger())
             .map_err(NodeError::Raft)?;
         let election = settings.election_ticks_max() as u64;
         let mut node = Node {
-            reads: Reads::new(settings.run_nonce, 2 * settings.heartbeat_tick as u64, 5 * election),
+            reads: PendingReads::new(
+                settings.run_nonce,
+                2 * settings.heartbeat_tick as u64,
+                5 * election,
+            ),
             role: RoleReport { role: Role::Follower, term: raw.raft.term, leader: None },
             settings,
             raw,
@@ -188,7 +192,7 @@ impl Node {
                 self.raw.mut_store().compact(index);
             }
             Input::Transfer { to } => self.transfer(to),
-            Input::TellCommit { to } => self.tell_commit(to),
+            Input::TellCommit { to } => self.send_commit(to),
             Input::Unreachable { peer } => {
                 self.told.remove(&peer);
                 self.raw.report_unreachable(peer);
@@ -246,9 +250,9 @@ impl Node {
         }
     }
 
-    fn last(&self) -> Mark {
+    fn last(&self) -> LogPosition {
         let log = &self.raw.raft.raft_log;
-        Mark { index: log.last_index(), term: log.last_term() }
+        LogPosition { index: log.last_index(), term: log.last_term() }
     }
 
     fn leads(&self) -> bool {
@@ -261,7 +265,7 @@ impl Node {
 
     fn tick(&mut self) {
         self.ticks += 1;
-        self.look_at_log();
+        self.check_disk_stall();
         if self.membership.is_only_voter(self.settings.raft_id) && !self.leads() {
             // Raft's own election would assert that the whole log is persisted.
             self.lead_if_alone();
@@ -272,7 +276,7 @@ impl Node {
             self.outputs.push(Output::ReadFailed { ticket });
         }
         if let Some(hard_state) = self.commit_unwritten.take() {
-            let group = Group { hard_state: Some(hard_state), ..Group::default() };
+            let group = WriteBatch { hard_state: Some(hard_state), ..WriteBatch::default() };
             self.persist(group, Vec::new());
         }
     }
@@ -351,7 +355,7 @@ impl Node {
             self.raw.on_persist_ready(ready);
         }
         self.send(messages);
-        self.give_held(group);
+        self.release_held(group);
         self.tell_applied();
         self.lead_if_alone();
     }
@@ -426,7 +430,7 @@ impl Node {
         if self.new_term.is_none() {
             self.send(std::mem::take(&mut promises));
         }
-        let mut group = Group { must_sync: ready.must_sync(), ..Group::default() };
+        let mut group = WriteBatch { must_sync: ready.must_sync(), ..WriteBatch::default() };
         // 2. A snapshot takes the place of the log.
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot().clone();
@@ -434,7 +438,7 @@ impl Node {
         }
         // 3. Entries must be readable before `advance`.
         let entries = ready.take_entries();
-        group.entries = entries.iter().map(tail::from_raft).collect();
+        group.entries = entries.iter().map(storage::from_raft).collect();
         self.raw.mut_store().append(entries);
         // 4. The hard state; alone and without a new term or vote it can wait.
         if let Some(state) = ready.hs() {
@@ -442,7 +446,7 @@ impl Node {
             self.commit_unwritten = Some(state);
         }
         let committed = ready.take_committed_entries();
-        if committed.iter().any(tail::is_conf) {
+        if committed.iter().any(storage::is_conf) {
             // Who of two voters removes the other has nobody left to learn it from.
             group.must_sync = true;
         }
@@ -464,7 +468,7 @@ impl Node {
         }
         // 6. Who leads, before anything that depends on it.
         self.report_role();
-        self.hand_out(&committed);
+        self.emit_committed(&committed);
         for state in read_states {
             for ticket in self.reads.answered(&state.request_ctx) {
                 self.outputs.push(Output::ReadReady { ticket, index: state.index });
@@ -472,7 +476,7 @@ impl Node {
         }
     }
 
-    fn persist(&mut self, mut group: Group, messages: Vec<Envelope>) {
+    fn persist(&mut self, mut group: WriteBatch, messages: Vec<Envelope>) {
         self.groups += 1;
         group.number = self.groups;
         self.unpersisted.push_back(Unpersisted {
@@ -484,9 +488,9 @@ impl Node {
         self.outputs.push(Output::Persist(group));
     }
 
-    fn install(&mut self, snapshot: eraftpb::Snapshot, group: &mut Group) {
+    fn install(&mut self, snapshot: eraftpb::Snapshot, group: &mut WriteBatch) {
         let meta = snapshot.get_metadata();
-        let mark = Mark { index: meta.index, term: meta.term };
+        let mark = LogPosition { index: meta.index, term: meta.term };
         self.membership = Membership::from_conf_state(meta.get_conf_state());
         self.raw.mut_store().install(mark);
         self.installed = mark.index;
@@ -506,10 +510,10 @@ impl Node {
 
     fn send(&mut self, mut messages: Vec<Envelope>) {
         if !self.may_lead() {
-            messages.retain(|one| !screen::asks_for_votes(&one.message));
+            messages.retain(|one| !validate::asks_for_votes(&one.message));
         }
         if !messages.is_empty() {
-            self.note_told(messages.iter().map(|one| &one.message));
+            self.record_sent_commits(messages.iter().map(|one| &one.message));
             self.outputs.push(Output::Send(messages));
         }
     }
@@ -543,7 +547,7 @@ impl Node {
             }
         };
         let learner = self.membership.learners.contains(&from);
-        if let Err(why) = screen::screen(&message, from, self.settings.raft_id, learner) {
+        if let Err(why) = validate::screen(&message, from, self.settings.raft_id, learner) {
             let kind = message.get_msg_type();
             tracing::warn!(from, ?kind, why, "a peer's message is dropped");
             return;
@@ -561,7 +565,7 @@ impl Node {
         }
         if kind == MessageType::MsgAppend
             && message.term >= self.raw.raft.term
-            && let Some(index) = screen::contradiction(&message, &self.raw.raft.raft_log)
+            && let Some(index) = validate::contradiction(&message, &self.raw.raft.raft_log)
         {
             return self.halt(Halt::LogsDiffer { index });
         }

@@ -4,10 +4,10 @@
 //! the daemon, by a simulation, and by `tiebeamd check` ([`verify`]). It never guesses: what does
 //! not fit together is an error that names the files, and the node does not vote.
 
-use crate::entry::{Entry, Group, HardState, Mark};
+use crate::entry::{Entry, HardState, LogPosition, WriteBatch};
+use crate::env::{Disk, Rng};
 use crate::log::{self, Damage, Finding, Log, LogError, LogSettings, Opened, Recovered};
 use crate::membership::Membership;
-use crate::seams::{Disk, Rng};
 use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 
 /// Folder of the log's segments, inside the data folder.
@@ -16,7 +16,7 @@ pub const LOG_FOLDER: &str = "log";
 pub const SNAPSHOT_FOLDER: &str = "snapshots";
 /// Position of the snapshot that a new cluster begins with. Not zero: a member that joins an
 /// empty log would replay changes of membership without knowing any member, and raft panics.
-pub const FIRST_MARK: Mark = Mark { index: 1, term: 1 };
+pub const FIRST_MARK: LogPosition = LogPosition { index: 1, term: 1 };
 
 /// Entries of a group when a log is written again.
 const REWRITTEN_AT_ONCE: usize = 256;
@@ -27,7 +27,7 @@ pub struct Start {
     /// The snapshot that the state was restored from.
     pub snapshot: SnapshotMeta,
     /// Position before the log's first entry.
-    pub floor: Mark,
+    pub floor: LogPosition,
     /// The log.
     pub entries: Vec<Entry>,
     /// The hard state.
@@ -103,12 +103,12 @@ pub fn bootstrap<D: Disk + Clone>(
             return Err(RecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
-    let Mark { index, term } = meta.mark;
-    let group = Group {
+    let LogPosition { index, term } = meta.mark;
+    let group = WriteBatch {
         reset: Some(meta.mark),
         hard_state: Some(HardState { term, vote: 0, commit: index }),
         must_sync: true,
-        ..Group::default()
+        ..WriteBatch::default()
     };
     log.append(&group).map_err(RecoveryError::Log)?;
     snapshot::save(disk, SNAPSHOT_FOLDER, meta, body).map_err(RecoveryError::Snapshot)?;
@@ -180,11 +180,11 @@ fn fit<D: Disk>(
         let path = SNAPSHOT_FOLDER.to_owned();
         RecoveryError::Snapshot(SnapshotError::Write { path, source })
     })?;
-    let group = Group {
+    let group = WriteBatch {
         reset: Some(mark),
         hard_state: Some(hard_state),
         must_sync: true,
-        ..Group::default()
+        ..WriteBatch::default()
     };
     log.append(&group).map_err(RecoveryError::Log)?;
     Ok(Start { snapshot, floor: mark, entries: Vec::new(), hard_state })
@@ -205,18 +205,18 @@ pub fn write_log<D: Disk>(
             return Err(RecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
-    let begin = Group {
+    let begin = WriteBatch {
         reset: Some(content.floor),
         hard_state: Some(content.hard_state),
         must_sync: content.entries.is_empty(),
-        ..Group::default()
+        ..WriteBatch::default()
     };
     log.append(&begin).map_err(RecoveryError::Log)?;
     let groups = content.entries.chunks(REWRITTEN_AT_ONCE);
     let last = groups.len();
     for (nth, entries) in groups.enumerate() {
         let must_sync = nth + 1 == last;
-        let group = Group { entries: entries.to_vec(), must_sync, ..Group::default() };
+        let group = WriteBatch { entries: entries.to_vec(), must_sync, ..WriteBatch::default() };
         log.append(&group).map_err(RecoveryError::Log)?;
     }
     Ok(())
@@ -246,8 +246,8 @@ pub fn verify<D: Disk>(disk: &mut D) -> Result<Vec<Finding>, RecoveryError> {
 mod tests {
     use super::*;
     use crate::entry::EntryKind;
+    use crate::env::mem::{CrashMode, MemDisk, SeededRng};
     use crate::log::FindingKind;
-    use crate::seams::mem::{MemDisk, SeededRng, Stop};
     use crate::snapshot::{save, snapshot_path};
     use bytes::Bytes;
 
@@ -260,7 +260,7 @@ mod tests {
     }
 
     fn meta(index: u64, term: u64) -> SnapshotMeta {
-        SnapshotMeta { mark: Mark { index, term }, ..first_snapshot(65_537) }
+        SnapshotMeta { mark: LogPosition { index, term }, ..first_snapshot(65_537) }
     }
 
     /// A folder with entries 2 to 10 of term 1.
@@ -272,7 +272,7 @@ mod tests {
         let entry =
             |index| Entry { index, term: 1, kind: EntryKind::Normal, payload: payload.clone() };
         let entries = (2..=10).map(entry).collect();
-        log.append(&Group { entries, must_sync: true, ..Group::default() }).unwrap();
+        log.append(&WriteBatch { entries, must_sync: true, ..WriteBatch::default() }).unwrap();
         disk
     }
 
@@ -293,7 +293,7 @@ mod tests {
             disk.crash_after(calls);
             let first = first_snapshot(65_537);
             let done = bootstrap(disk.clone(), settings(), rng(), first.clone(), b"first").is_ok();
-            disk.restart(Stop::Random(calls));
+            disk.restart(CrashMode::Random(calls));
             match recover(disk.clone(), settings(), rng()) {
                 Ok(_) => continue,
                 Err(RecoveryError::Empty) if !done => {}
@@ -310,9 +310,9 @@ mod tests {
             let disk = folder();
             disk.crash_after(calls);
             let taken = save(disk.clone(), SNAPSHOT_FOLDER, meta(50, 2), b"fifty").is_ok();
-            disk.restart(Stop::Kill);
+            disk.restart(CrashMode::Kill);
             let first = recover(disk.clone(), settings(), rng()).unwrap().body;
-            disk.restart(Stop::LoseAll);
+            disk.restart(CrashMode::LoseAll);
             let again = recover(disk.clone(), settings(), rng());
             let again = again.unwrap_or_else(|error| panic!("after {calls} calls: {error}")).body;
             assert!(first == again || !taken, "after {calls} calls");
@@ -358,9 +358,9 @@ mod tests {
     #[test]
     fn a_snapshot_of_a_leader_takes_the_place_of_a_log_that_ends_before_or_differs() {
         for (mark, floor, entries) in [
-            (Mark { index: 8, term: 1 }, FIRST_MARK, 9),
-            (Mark { index: 8, term: 2 }, Mark { index: 8, term: 2 }, 0),
-            (Mark { index: 50, term: 2 }, Mark { index: 50, term: 2 }, 0),
+            (LogPosition { index: 8, term: 1 }, FIRST_MARK, 9),
+            (LogPosition { index: 8, term: 2 }, LogPosition { index: 8, term: 2 }, 0),
+            (LogPosition { index: 50, term: 2 }, LogPosition { index: 50, term: 2 }, 0),
         ] {
             let disk = folder();
             save(disk.clone(), SNAPSHOT_FOLDER, meta(mark.index, mark.term), b"theirs").unwrap();

@@ -13,10 +13,10 @@
 //!
 //! A chunk's checksum starts from its number, so swapped chunks do not pass.
 
-use crate::entry::Mark;
+use crate::entry::LogPosition;
+use crate::env::{Disk, DiskError, FileId, OpenMode};
 use crate::log::{Finding, FindingKind};
 use crate::membership::Membership;
-use crate::seams::{Disk, DiskError, FileId, OpenMode};
 use std::collections::BTreeSet;
 
 /// Bytes of a chunk; also the unit in which a snapshot travels.
@@ -33,7 +33,7 @@ const HEAD_FIXED: usize = 48;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// Index and term of the last applied entry.
-    pub mark: Mark,
+    pub mark: LogPosition,
     /// The members at that index.
     pub membership: Membership,
 }
@@ -402,21 +402,21 @@ fn decode_head(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
         (from..from + count).map(|nth| long(HEAD_FIXED + 8 * nth)).collect()
     };
     let membership = Membership { voters: ids(0, voters)?, learners: ids(voters, learners)? };
-    let mark = Mark { index: long(16)?, term: long(24)? };
+    let mark = LogPosition { index: long(16)?, term: long(24)? };
     Some((SnapshotMeta { mark, membership }, long(32)?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::seams::mem::{MemDisk, Stop};
+    use crate::env::mem::{CrashMode, MemDisk};
 
     fn meta(index: u64) -> SnapshotMeta {
         let membership = Membership {
             voters: BTreeSet::from([65_537, 131_073]),
             learners: BTreeSet::from([196_609]),
         };
-        SnapshotMeta { mark: Mark { index, term: 3 }, membership }
+        SnapshotMeta { mark: LogPosition { index, term: 3 }, membership }
     }
 
     fn body(bytes: usize) -> Vec<u8> {
@@ -429,7 +429,7 @@ mod tests {
         for (index, bytes) in [(5, 0), (9, CHUNK_BYTES), (12, 2 * CHUNK_BYTES + 17)] {
             save(disk.clone(), "snapshots", meta(index), &body(bytes)).unwrap();
         }
-        disk.restart(Stop::LoseAll);
+        disk.restart(CrashMode::LoseAll);
         let loaded = load(&mut disk.clone(), "snapshots").unwrap();
         let snapshot = loaded.snapshot.unwrap();
         assert_eq!(snapshot, Snapshot { meta: meta(12), body: body(2 * CHUNK_BYTES + 17) });
@@ -477,7 +477,7 @@ mod tests {
         disk.limit_bytes(None);
         disk.crash_after(4);
         save(disk.clone(), "snapshots", meta(6), &body(3 * CHUNK_BYTES)).unwrap_err();
-        disk.restart(Stop::KeepAll);
+        disk.restart(CrashMode::KeepAll);
         assert!(left_over(), "the stop came while it was written");
         disk.limit_bytes(Some(4 * CHUNK_BYTES as u64));
         save(disk.clone(), "snapshots", meta(7), &body(3 * CHUNK_BYTES)).unwrap();
@@ -486,7 +486,7 @@ mod tests {
     #[test]
     fn a_crash_at_any_call_leaves_the_old_or_the_new_one_whole() {
         for calls in 0..12 {
-            for stop in [Stop::LoseAll, Stop::KeepAll, Stop::Random(calls)] {
+            for stop in [CrashMode::LoseAll, CrashMode::KeepAll, CrashMode::Random(calls)] {
                 let disk = MemDisk::new();
                 save(disk.clone(), "snapshots", meta(5), &body(100)).unwrap();
                 disk.crash_after(calls);

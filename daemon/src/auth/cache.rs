@@ -5,8 +5,8 @@
 //! this process, of user, password and the user's credential revision: a change of password or
 //! rights makes every older entry useless, and no password is kept. It reads no clock.
 
-use crate::home::keys::KeyError;
-use crate::home::keys::cluster::random;
+use crate::local::keys::KeyError;
+use crate::local::keys::cluster::random;
 use ring::hmac;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,16 +25,16 @@ pub type CacheKey = [u8; 32];
 
 /// What flight a call was in, and how it ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flown {
+pub enum SingleFlightResult {
     /// The credentials were found right some minutes ago.
     Remembered,
     /// They were verified just now, by this call or by another one at the same time.
-    Verified(Answer),
+    Verified(VerifyResult),
 }
 
 /// How a verification ended, for all who waited for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum VerifyResult {
     /// The credentials are right.
     Right,
     /// They are not.
@@ -57,7 +57,7 @@ struct Inner {
     /// The same, oldest first; the number keeps two of one millisecond apart.
     order: BTreeMap<(u64, u64), CacheKey>,
     number: u64,
-    flights: HashMap<CacheKey, Arc<OnceCell<Answer>>>,
+    flights: HashMap<CacheKey, Arc<OnceCell<VerifyResult>>>,
 }
 
 impl Cache {
@@ -98,20 +98,25 @@ impl Cache {
     /// Answers from memory, or verifies; calls with one key at the same time verify once.
     ///
     /// If the call that verifies is dropped, the next one that waits takes over.
-    pub async fn once<F>(&self, key: CacheKey, now_ms: u64, verify: impl FnOnce() -> F) -> Flown
+    pub async fn once<F>(
+        &self,
+        key: CacheKey,
+        now_ms: u64,
+        verify: impl FnOnce() -> F,
+    ) -> SingleFlightResult
     where
-        F: Future<Output = Answer>,
+        F: Future<Output = VerifyResult>,
     {
         if self.remembers(&key, now_ms) {
-            return Flown::Remembered;
+            return SingleFlightResult::Remembered;
         }
         let cell = Arc::clone(self.lock().flights.entry(key).or_default());
         let landing = Landing { cache: self, key, cell };
         let answer = *landing.cell.get_or_init(verify).await;
-        if answer == Answer::Right {
+        if answer == VerifyResult::Right {
             self.remember(key, now_ms);
         }
-        Flown::Verified(answer)
+        SingleFlightResult::Verified(answer)
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -145,7 +150,7 @@ impl Inner {
 struct Landing<'a> {
     cache: &'a Cache,
     key: CacheKey,
-    cell: Arc<OnceCell<Answer>>,
+    cell: Arc<OnceCell<VerifyResult>>,
 }
 
 impl Drop for Landing<'_> {
@@ -182,7 +187,7 @@ mod tests {
                     let verify = || async {
                         verified.fetch_add(1, Ordering::Relaxed);
                         gate.acquire().await.expect("gate").forget();
-                        Answer::Right
+                        VerifyResult::Right
                     };
                     cache.once(key, 0, verify).await
                 })
@@ -202,10 +207,10 @@ mod tests {
     async fn a_failure_is_not_remembered_and_a_dropped_call_is_taken_over() {
         let cache = cache(10);
         let key = cache.key("a", "b", 1);
-        let wrong = cache.once(key, 0, || async { Answer::Wrong }).await;
-        assert_eq!(wrong, Flown::Verified(Answer::Wrong));
-        let mut leader = Box::pin(cache.once(key, 0, std::future::pending::<Answer>));
-        let mut follower = Box::pin(cache.once(key, 0, || async { Answer::Right }));
+        let wrong = cache.once(key, 0, || async { VerifyResult::Wrong }).await;
+        assert_eq!(wrong, SingleFlightResult::Verified(VerifyResult::Wrong));
+        let mut leader = Box::pin(cache.once(key, 0, std::future::pending::<VerifyResult>));
+        let mut follower = Box::pin(cache.once(key, 0, || async { VerifyResult::Right }));
         tokio::select! {
             biased;
             _ = &mut leader => unreachable!("it never ends"),
@@ -213,10 +218,10 @@ mod tests {
             () = tokio::task::yield_now() => {}
         }
         drop(leader);
-        assert_eq!(follower.await, Flown::Verified(Answer::Right));
+        assert_eq!(follower.await, SingleFlightResult::Verified(VerifyResult::Right));
         assert!(cache.lock().flights.is_empty());
-        let again = cache.once(key, 1, || async { Answer::Wrong }).await;
-        assert_eq!(again, Flown::Remembered);
+        let again = cache.once(key, 1, || async { VerifyResult::Wrong }).await;
+        assert_eq!(again, SingleFlightResult::Remembered);
     }
 
     #[test]

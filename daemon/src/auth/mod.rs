@@ -6,32 +6,32 @@
 //! password, and all of them get the same answer. It is on the request path: it reports and never
 //! panics. Where a node is not the master it redirects without asking here.
 
+pub mod audit;
 pub mod cache;
-pub mod failures;
 pub mod password;
-pub mod slowdown;
+pub mod throttle;
 pub mod token;
 
-pub use failures::Fact;
+pub use audit::AuditKind;
 pub use password::{PasswordError, check_ready_hash};
 
-use crate::home::certificate::is_user_name;
-use crate::home::keys::{ClusterKeys, KeyError};
-use crate::home::notices::Notices;
-use crate::home::secret::Secret;
-use cache::{Answer, Cache, Flown};
-use failures::Collection;
+use crate::local::certificate::is_user_name;
+use crate::local::keys::{ClusterKeys, KeyError};
+use crate::local::observation_spool::ObservationSpool;
+use crate::local::secret::Secret;
+use audit::AuditBuffer;
+use cache::{Cache, SingleFlightResult, VerifyResult};
 use password::{Passwords, Verdict};
-use slowdown::{Network, Slowdown};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
+use throttle::{LoginThrottle, Network};
 use tiebeam_core::expiry::Now;
-use tiebeam_core::told;
+use tiebeam_core::observation;
 use tiebeam_proto::record::AuditRecord;
 use tiebeam_proto::time::Time;
-use tiebeamd_front::seam::{Caller, ClientCertificate, Credentials, Via};
+use tiebeamd_front::service::{AuthMethod, Caller, ClientCertificate, Credentials};
 use token::{Claims, TokenError};
 use tokio::sync::Semaphore;
 
@@ -125,13 +125,13 @@ pub struct Authenticator {
     /// Logins by certificate or socket that are in the audit trail already. Not the same memory
     /// as `cache`: nothing put in here may ever pass for a password.
     seen: Cache,
-    slowdown: Mutex<Slowdown>,
+    throttle: Mutex<LoginThrottle>,
     /// Failed logins and denials.
-    failures: Mutex<Collection>,
+    failures: Mutex<AuditBuffer>,
     /// Logins: collected apart, so that failures never push them out.
-    logins: Mutex<Collection>,
+    logins: Mutex<AuditBuffer>,
     /// Where it goes when it is complete.
-    notices: Arc<Notices>,
+    observations: Arc<ObservationSpool>,
     started: Instant,
     os_name: fn(u32) -> Option<String>,
     names: Arc<Semaphore>,
@@ -145,7 +145,7 @@ impl Authenticator {
     pub fn new(
         users: Arc<dyn Users>,
         keys: Arc<ClusterKeys>,
-        notices: Arc<Notices>,
+        observations: Arc<ObservationSpool>,
     ) -> Result<Authenticator, KeyError> {
         Ok(Authenticator {
             users,
@@ -153,10 +153,10 @@ impl Authenticator {
             passwords: Passwords::new().map_err(|_| KeyError::Crypto("hash a password"))?,
             cache: Cache::new(cache::ENTRIES_MAX)?,
             seen: Cache::new(cache::ENTRIES_MAX)?,
-            slowdown: Mutex::default(),
+            throttle: Mutex::default(),
             failures: Mutex::default(),
             logins: Mutex::default(),
-            notices,
+            observations,
             started: Instant::now(),
             os_name,
             names: Arc::new(Semaphore::new(NAMES_MAX)),
@@ -173,9 +173,9 @@ impl Authenticator {
     /// # Errors
     /// He is not let in; a wrong password is answered late, but within 2 s.
     pub async fn login(&self, credentials: Credentials, source: &str) -> Result<Login, Denied> {
-        let before = self.notices.added();
+        let before = self.observations.added();
         let login = self.known(credentials, source).await;
-        if self.notices.added() != before {
+        if self.observations.added() != before {
             self.until_noted().await;
         }
         login
@@ -184,7 +184,7 @@ impl Authenticator {
     /// Whoever is let in must not be forgotten with this process. A disk that hangs must not keep
     /// out the person who comes to repair it.
     async fn until_noted(&self) {
-        let _ = tokio::time::timeout(NOTED_WAIT, self.notices.settled()).await;
+        let _ = tokio::time::timeout(NOTED_WAIT, self.observations.settled()).await;
     }
 
     async fn known(&self, credentials: Credentials, source: &str) -> Result<Login, Denied> {
@@ -217,35 +217,37 @@ impl Authenticator {
         let mut rehash_wanted = false;
         let verify = || async {
             // Who finds no room is told so; nobody is called wrong without being verified.
-            let Some(_attempt) = Attempt::begin(&self.slowdown, user, &network).await else {
-                return Answer::Busy;
+            let Some(_attempt) = Attempt::begin(&self.throttle, user, &network).await else {
+                return VerifyResult::Busy;
             };
             match self.passwords.verify(Arc::clone(&password), hash).await {
                 Ok(Verdict::Right { rehash_wanted: wanted }) => {
                     rehash_wanted = wanted;
-                    Answer::Right
+                    VerifyResult::Right
                 }
-                Ok(Verdict::Wrong) => Answer::Wrong,
-                Err(_) => Answer::Busy,
+                Ok(Verdict::Wrong) => VerifyResult::Wrong,
+                Err(_) => VerifyResult::Busy,
             }
         };
         let flown = self.cache.once(key, self.now_ms(), verify).await;
         // Whether he may log in is looked at only now: a disabled user costs what others cost.
         let account = match flown {
-            Flown::Verified(Answer::Busy) => return Err(Denied::Busy),
-            Flown::Verified(Answer::Wrong) => None,
-            Flown::Verified(Answer::Right) | Flown::Remembered => account.filter(|a| a.enabled),
+            SingleFlightResult::Verified(VerifyResult::Busy) => return Err(Denied::Busy),
+            SingleFlightResult::Verified(VerifyResult::Wrong) => None,
+            SingleFlightResult::Verified(VerifyResult::Right) | SingleFlightResult::Remembered => {
+                account.filter(|a| a.enabled)
+            }
         };
         let Some(account) = account else {
             return Err(self.refused(user, &network, source, began).await);
         };
         let follows_failures = self.end_failures(user, source);
-        if flown != Flown::Remembered || follows_failures {
-            lock(&self.slowdown).succeeded(user, &network);
-            self.note(Fact::Login, user, source, Some(Via::Basic.name()));
+        if flown != SingleFlightResult::Remembered || follows_failures {
+            lock(&self.throttle).succeeded(user, &network);
+            self.note(AuditKind::Login, user, source, Some(AuthMethod::Basic.name()));
         }
         let rehash = if rehash_wanted { self.passwords.hash(password).await.ok() } else { None };
-        Ok(Login { rehash: rehash.map(Secret::new), ..known(account, Via::Basic) })
+        Ok(Login { rehash: rehash.map(Secret::new), ..known(account, AuthMethod::Basic) })
     }
 
     /// Whether this is the first login after failed ones. Then the failures are told at once, and
@@ -253,15 +255,15 @@ impl Authenticator {
     fn end_failures(&self, user: &str, source: &str) -> bool {
         let Some(failures) = lock(&self.failures).end_failures(user, source) else { return false };
         self.keep(failures);
-        let earlier_logins = lock(&self.logins).close(Fact::Login, user, source);
+        let earlier_logins = lock(&self.logins).close(AuditKind::Login, user, source);
         self.keep(earlier_logins);
         true
     }
 
     /// Notes a failed login and waits until it is to be answered.
     async fn refused(&self, user: &str, network: &Network, source: &str, began: Instant) -> Denied {
-        self.note(Fact::LoginFailed, user, source, None);
-        let delay = lock(&self.slowdown).failed(user, network, self.now_ms());
+        self.note(AuditKind::LoginFailed, user, source, None);
+        let delay = lock(&self.throttle).failed(user, network, self.now_ms());
         tokio::time::sleep(delay.saturating_sub(began.elapsed())).await;
         Denied::Credentials
     }
@@ -283,7 +285,7 @@ impl Authenticator {
         match (verified, account) {
             (Ok(claims), Some(account)) if claims.counts_with(key, now) => {
                 let ends_us = claims.ends_us(now);
-                let mut login = known(account, Via::Bearer { token_id: claims.id });
+                let mut login = known(account, AuthMethod::Bearer { token_id: claims.id });
                 login.caller.expires_us = Some(ends_us);
                 Ok(login)
             }
@@ -293,7 +295,7 @@ impl Authenticator {
             }
             (_, account) => {
                 let user = account.map(|account| account.name).unwrap_or_default();
-                self.note(Fact::LoginFailed, &user, source, Some(BEARER));
+                self.note(AuditKind::LoginFailed, &user, source, Some(BEARER));
                 Err(Denied::Credentials)
             }
         }
@@ -301,10 +303,10 @@ impl Authenticator {
 
     fn certificate(&self, shown: &ClientCertificate, source: &str) -> Result<Login, Denied> {
         let Some(user) = self.users.named_by(shown) else { return Err(Denied::Credentials) };
-        let via = Via::Certificate { subject: shown.subject.clone() };
+        let via = AuthMethod::Certificate { subject: shown.subject.clone() };
         let account = self.users.account(&user).filter(|account| account.enabled);
         let Some(account) = account else {
-            self.note(Fact::LoginFailed, &user, source, Some(via.name()));
+            self.note(AuditKind::LoginFailed, &user, source, Some(via.name()));
             return Err(Denied::Credentials);
         };
         self.note_once(&account, &via, source);
@@ -312,7 +314,7 @@ impl Authenticator {
     }
 
     async fn unix(&self, uid: u32, pid: i32, source: &str) -> Result<Login, Denied> {
-        let via = Via::Unix { uid, pid };
+        let via = AuthMethod::Unix { uid, pid };
         let account = if uid == 0 {
             // Root of the machine is root of the cluster, whatever `login_enabled` says.
             self.users.account(ROOT)
@@ -326,7 +328,7 @@ impl Authenticator {
             }
         };
         let Some(account) = account else {
-            self.note(Fact::Denied, "", source, Some(via.name()));
+            self.note(AuditKind::Denied, "", source, Some(via.name()));
             return Err(Denied::NoUser);
         };
         self.note_once(&account, &via, source);
@@ -373,31 +375,31 @@ impl Authenticator {
 
     /// Notes that a caller was denied something; `object` is the method, job or path.
     pub fn note_denied(&self, user: &str, source: &str, object: &str) {
-        self.note(Fact::Denied, user, source, Some(object));
+        self.note(AuditKind::Denied, user, source, Some(object));
     }
 
     /// Notes a login that failed outside [`Authenticator::login`]: a wrong one-time secret.
     pub fn note_failed(&self, user: &str, source: &str) {
-        self.note(Fact::LoginFailed, user, source, None);
+        self.note(AuditKind::LoginFailed, user, source, None);
     }
 
     /// Notes the user whom a code of the console has logged in, or that a code was wrong.
     pub async fn note_code(&self, user: Option<&str>, source: &str) {
-        let fact = if user.is_some() { Fact::Login } else { Fact::LoginFailed };
+        let fact = if user.is_some() { AuditKind::Login } else { AuditKind::LoginFailed };
         self.note(fact, user.unwrap_or_default(), source, Some("code"));
         self.until_noted().await;
     }
 
     /// Notes that a node showed a wrong token to join, and waits as after a wrong password.
     pub async fn join_refused(&self, source: &str) {
-        self.note(Fact::LoginFailed, "", source, Some("join"));
-        let delay = lock(&self.slowdown).failed("", &Network::of(source), self.now_ms());
+        self.note(AuditKind::LoginFailed, "", source, Some("join"));
+        let delay = lock(&self.throttle).failed("", &Network::of(source), self.now_ms());
         tokio::time::sleep(delay).await;
     }
 
     /// Notes that an auditor read the record of a job that is not his.
     pub fn note_auditor_read(&self, user: &str, source: &str, job: &str) {
-        self.note(Fact::AuditorRead, user, source, Some(job));
+        self.note(AuditKind::AuditorRead, user, source, Some(job));
     }
 
     /// Hands on the audit records that are complete; `all` of them if the daemon stops.
@@ -415,29 +417,29 @@ impl Authenticator {
         for mut record in records {
             // The row has the entry; a record for a cluster below feature level 3 must not.
             let after = record.after.take().unwrap_or_default();
-            drop(self.notices.add(after, vec![told::Fact::Access(record)]));
+            drop(self.observations.add(after, vec![observation::Observation::Access(record)]));
         }
     }
 
-    fn note(&self, fact: Fact, user: &str, source: &str, object: Option<&str>) {
-        let collection = if fact == Fact::Login { &self.logins } else { &self.failures };
+    fn note(&self, fact: AuditKind, user: &str, source: &str, object: Option<&str>) {
+        let collection = if fact == AuditKind::Login { &self.logins } else { &self.failures };
         let (after, is_user) = (self.users.applied(), self.users.account(user).is_some());
-        let (at, known) = ((self.now_ms(), wall_time()), failures::Known { after, is_user });
+        let (at, known) = ((self.now_ms(), wall_time()), audit::AuditContext { after, is_user });
         let first = lock(collection).add(fact, user, source, object, at, known);
         self.keep(first.into_iter().collect());
     }
 
     /// Notes a login that comes with every request, once in some minutes.
-    fn note_once(&self, account: &Account, via: &Via, source: &str) {
+    fn note_once(&self, account: &Account, via: &AuthMethod, source: &str) {
         // A local caller's source has his pid: each of his processes would be another one.
-        let is_local = matches!(via, Via::Unix { .. });
+        let is_local = matches!(via, AuthMethod::Unix { .. });
         let place = if is_local { Network::of("unix") } else { Network::of(source) };
         let shown = format!("{}\0{place:?}", via.name());
         let key = self.seen.key(&account.name, &shown, account.credential_revision);
         let now_ms = self.now_ms();
         if !self.seen.remembers(&key, now_ms) {
             self.seen.remember(key, now_ms);
-            self.note(Fact::Login, &account.name, source, Some(via.name()));
+            self.note(AuditKind::Login, &account.name, source, Some(via.name()));
         }
     }
 
@@ -446,7 +448,7 @@ impl Authenticator {
     }
 }
 
-fn known(account: Account, via: Via) -> Login {
+fn known(account: Account, via: AuthMethod) -> Login {
     let credential_revision = account.credential_revision;
     let caller = Caller { user: account.name, via, expires_us: None, credential_revision };
     Login { caller, rehash: None }
@@ -454,7 +456,7 @@ fn known(account: Account, via: Via) -> Login {
 
 /// An attempt under way; it ends with the value, also if the caller hangs up.
 struct Attempt<'a> {
-    slowdown: &'a Mutex<Slowdown>,
+    throttle: &'a Mutex<LoginThrottle>,
     user: &'a str,
     network: &'a Network,
 }
@@ -462,13 +464,13 @@ struct Attempt<'a> {
 impl<'a> Attempt<'a> {
     /// Waits for room among the attempts of this user and source; `None` if none comes in time.
     async fn begin(
-        slowdown: &'a Mutex<Slowdown>,
+        throttle: &'a Mutex<LoginThrottle>,
         user: &'a str,
         network: &'a Network,
     ) -> Option<Attempt<'a>> {
         for _ in 0..ROOM_TRIES {
-            if lock(slowdown).begin(user, network) {
-                return Some(Attempt { slowdown, user, network });
+            if lock(throttle).begin(user, network) {
+                return Some(Attempt { throttle, user, network });
             }
             tokio::time::sleep(ROOM_PAUSE).await;
         }
@@ -478,7 +480,7 @@ impl<'a> Attempt<'a> {
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        lock(self.slowdown).end(self.user, self.network);
+        lock(self.throttle).end(self.user, self.network);
     }
 }
 

@@ -5,7 +5,7 @@
 //! of half the cores. It never sees State. A user who does not exist costs the same as one who
 //! does. It is on the request path: it reports and never panics.
 
-use crate::home::secret::Secret;
+use crate::local::secret::Secret;
 use argon2::{
     Argon2, PasswordHasher, PasswordVerifier,
     password_hash::phc::{Output, PasswordHash, Salt},
@@ -177,7 +177,7 @@ fn hash_now(password: &[u8]) -> Result<String, PasswordError> {
 /// compute one would keep each start for what a login takes.
 fn hash_of_nothing() -> Result<String, PasswordError> {
     let random: [u8; 48] =
-        crate::home::keys::cluster::random().map_err(|_| PasswordError::Compute)?;
+        crate::local::keys::cluster::random().map_err(|_| PasswordError::Compute)?;
     let (salt, digest) = random.split_at(16);
     let Cost { memory_kib: memory, passes, lanes } = COST;
     let [salt, digest] = [salt, digest].map(|bytes| STANDARD_NO_PAD.encode(bytes));

@@ -63,17 +63,17 @@ impl Users for Village {
     }
 }
 
-async fn door() -> (Arc<Village>, Authenticator) {
+async fn auth() -> (Arc<Village>, Authenticator) {
     let passwords = Passwords::new().expect("passwords");
     let hash = passwords.hash(Arc::new(Secret::new("s3cret".to_owned()))).await.expect("hash");
     let village = Arc::new(Village { hash, ..Village::default() });
     let keys = Arc::new(ClusterKeys::generate().unwrap_or_else(|e| panic!("{e}")));
     let folder = tiebeamd_store::durable::scratch::Folder::new();
-    let notices = Arc::new(Notices::open(folder.path()));
-    let mut door =
-        Authenticator::new(village.clone(), keys, notices).unwrap_or_else(|e| panic!("{e}"));
-    door.os_name = |uid| (uid < 2000).then(|| "alice".to_owned());
-    (village, door)
+    let observations = Arc::new(ObservationSpool::open(folder.path()));
+    let mut auth =
+        Authenticator::new(village.clone(), keys, observations).unwrap_or_else(|e| panic!("{e}"));
+    auth.os_name = |uid| (uid < 2000).then(|| "alice".to_owned());
+    (village, auth)
 }
 
 fn basic(user: &str, password: &str) -> Credentials {
@@ -81,11 +81,11 @@ fn basic(user: &str, password: &str) -> Credentials {
 }
 
 /// Why a login is refused, once it was verified: on a loaded machine it may find no room first.
-async fn denied(door: &Authenticator, user: &str, password: &str, source: &str) -> Option<Denied> {
+async fn denied(auth: &Authenticator, user: &str, password: &str, source: &str) -> Option<Denied> {
     // Not `eventually_async`: callers spawn this, and `AsyncFnMut` promises no `Send` future.
     let begun = std::time::Instant::now();
     loop {
-        let denied = door.login(basic(user, password), source).await.err();
+        let denied = auth.login(basic(user, password), source).await.err();
         if denied != Some(Denied::Busy) {
             return denied;
         }
@@ -94,17 +94,17 @@ async fn denied(door: &Authenticator, user: &str, password: &str, source: &str) 
     }
 }
 
-fn facts(door: &Authenticator) -> Vec<(String, Option<String>, u64)> {
-    door.collect_audit(true);
-    let records = door.notices.first_access();
-    door.notices.forget_access(&records);
+fn facts(auth: &Authenticator) -> Vec<(String, Option<String>, u64)> {
+    auth.collect_audit(true);
+    let records = auth.observations.first_access();
+    auth.observations.forget_access(&records);
     records.into_iter().map(|(_, r)| (r.audit, r.user, r.count)).collect()
 }
 
 #[tokio::test]
 async fn whoever_fails_gets_the_same_answer_by_the_same_path() {
-    let (_, door) = door().await;
-    let door = Arc::new(door);
+    let (_, auth) = auth().await;
+    let auth = Arc::new(auth);
     let table = [
         ("alice", "wrong"),
         ("nobody", "s3cret"),
@@ -117,15 +117,15 @@ async fn whoever_fails_gets_the_same_answer_by_the_same_path() {
     let calls: Vec<_> = (1..)
         .zip(table)
         .map(|(n, (user, password))| {
-            let door = Arc::clone(&door);
+            let auth = Arc::clone(&auth);
             let source = format!("10.0.{n}.7:5{n}");
-            tokio::spawn(async move { denied(&door, user, password, &source).await })
+            tokio::spawn(async move { denied(&auth, user, password, &source).await })
         })
         .collect();
     for call in calls {
         assert_eq!(call.await.expect("a call"), Some(Denied::Credentials));
     }
-    let facts = facts(&door);
+    let facts = facts(&auth);
     assert_eq!(facts.len(), table.len());
     assert!(facts.iter().all(|(audit, _, count)| audit == "login_failed" && *count == 1));
     assert!(facts.iter().all(|(_, user, _)| user.as_deref().is_none_or(is_user_name)));
@@ -133,90 +133,90 @@ async fn whoever_fails_gets_the_same_answer_by_the_same_path() {
 
 #[tokio::test]
 async fn a_burst_of_guesses_is_verified_guess_by_guess() {
-    let (_, door) = door().await;
-    let door = Arc::new(door);
+    let (_, auth) = auth().await;
+    let auth = Arc::new(auth);
     let calls: Vec<_> = (0..10)
         .map(|n| {
-            let door = Arc::clone(&door);
+            let auth = Arc::clone(&auth);
             let guess = format!("guess {n}");
-            tokio::spawn(async move { denied(&door, "alice", &guess, "10.0.0.7:1").await })
+            tokio::spawn(async move { denied(&auth, "alice", &guess, "10.0.0.7:1").await })
         })
         .collect();
     for call in calls {
         assert_eq!(call.await.expect("a call"), Some(Denied::Credentials));
     }
     let alice = Some("alice".to_owned());
-    assert_eq!(facts(&door), [("login_failed".to_owned(), alice, 10)]);
+    assert_eq!(facts(&auth), [("login_failed".to_owned(), alice, 10)]);
 }
 
 #[tokio::test]
 async fn a_right_password_is_hashed_once_and_forgotten_with_the_revision() {
-    let (village, door) = door().await;
+    let (village, auth) = auth().await;
     for _ in 0..3 {
-        let login = door.login(basic("alice", "s3cret"), "10.0.0.7:1").await.expect("alice");
-        assert_eq!((login.caller.user.as_str(), &login.caller.via), ("alice", &Via::Basic));
+        let login = auth.login(basic("alice", "s3cret"), "10.0.0.7:1").await.expect("alice");
+        assert_eq!((login.caller.user.as_str(), &login.caller.via), ("alice", &AuthMethod::Basic));
         assert!(login.rehash.is_none() && login.caller.expires_us.is_none());
     }
-    assert_eq!(facts(&door), [("login".to_owned(), Some("alice".to_owned()), 1)]);
+    assert_eq!(facts(&auth), [("login".to_owned(), Some("alice".to_owned()), 1)]);
     village.revision.store(1, Ordering::Relaxed);
-    let login = door.login(basic("alice", "s3cret"), "10.0.0.7:1").await.expect("alice");
+    let login = auth.login(basic("alice", "s3cret"), "10.0.0.7:1").await.expect("alice");
     assert_eq!(login.caller.credential_revision, 1);
-    assert_eq!(facts(&door).len(), 1, "verified again under the new revision");
+    assert_eq!(facts(&auth).len(), 1, "verified again under the new revision");
 }
 
 #[tokio::test]
 async fn a_password_that_was_changed_is_not_taken_from_memory() {
-    let (_, door) = door().await;
-    let key = door.cache.key("alice", "old password", 0);
-    door.cache.remember(key, door.now_ms());
-    assert!(door.login(basic("alice", "old password"), "10.0.0.7:1").await.is_ok());
-    let (village, door) = self::door().await;
-    let key = door.cache.key("alice", "old password", 0);
-    door.cache.remember(key, door.now_ms());
+    let (_, auth) = auth().await;
+    let key = auth.cache.key("alice", "old password", 0);
+    auth.cache.remember(key, auth.now_ms());
+    assert!(auth.login(basic("alice", "old password"), "10.0.0.7:1").await.is_ok());
+    let (village, auth) = self::auth().await;
+    let key = auth.cache.key("alice", "old password", 0);
+    auth.cache.remember(key, auth.now_ms());
     village.revision.store(1, Ordering::Relaxed);
-    let denied = door.login(basic("alice", "old password"), "10.0.0.7:1").await;
+    let denied = auth.login(basic("alice", "old password"), "10.0.0.7:1").await;
     assert_eq!(denied.err(), Some(Denied::Credentials));
 }
 
 #[tokio::test]
 async fn a_migrated_hash_is_taken_and_to_be_replaced() {
-    let (_, door) = door().await;
-    let login = door.login(basic("migrated", "s3cret"), "10.0.0.7:1").await.expect("migrated");
+    let (_, auth) = auth().await;
+    let login = auth.login(basic("migrated", "s3cret"), "10.0.0.7:1").await.expect("migrated");
     let rehash = login.rehash.expect("a hash of ours");
     assert_eq!(check_ready_hash(rehash.expose()), Ok(()));
     assert!(rehash.expose().starts_with("$argon2id$"));
-    let again = door.login(basic("migrated", "s3cret"), "10.0.0.7:1").await.expect("migrated");
+    let again = auth.login(basic("migrated", "s3cret"), "10.0.0.7:1").await.expect("migrated");
     assert!(again.rehash.is_none(), "once is enough");
 }
 
 #[tokio::test]
 async fn a_token_lets_in_until_it_dies() {
-    let (village, door) = door().await;
-    let login = door.login(basic("alice", "s3cret"), "10.0.0.7:1").await.expect("alice");
-    let (token, claims) = door.issue_token(&login, Some(60)).expect("a token");
+    let (village, auth) = auth().await;
+    let login = auth.login(basic("alice", "s3cret"), "10.0.0.7:1").await.expect("alice");
+    let (token, claims) = auth.issue_token(&login, Some(60)).expect("a token");
     let bearer = || Credentials::Bearer(Zeroizing::new(token.expose().clone()));
-    let by_token = door.login(bearer(), "10.0.0.8:1").await.expect("alice");
-    let by_this = Via::Bearer { token_id: claims.id.clone() };
+    let by_token = auth.login(bearer(), "10.0.0.8:1").await.expect("alice");
+    let by_this = AuthMethod::Bearer { token_id: claims.id.clone() };
     assert_eq!((by_token.caller.via, by_token.caller.expires_us), (by_this, Some(60_000_000)));
-    assert_eq!(door.read_token(&token).expect("ours"), claims);
+    assert_eq!(auth.read_token(&token).expect("ours"), claims);
 
     let denied = |result: Result<Login, Denied>| result.err() == Some(Denied::Credentials);
     village.revision.store(1, Ordering::Relaxed);
-    assert!(denied(door.login(bearer(), "10.0.0.8:1").await), "the user changed");
+    assert!(denied(auth.login(bearer(), "10.0.0.8:1").await), "the user changed");
     village.revision.store(0, Ordering::Relaxed);
     village.now_us.store(60_000_000, Ordering::Relaxed);
-    assert!(denied(door.login(bearer(), "10.0.0.8:1").await), "it expired");
+    assert!(denied(auth.login(bearer(), "10.0.0.8:1").await), "it expired");
     village.now_us.store(0, Ordering::Relaxed);
     lock(&village.revoked).push(claims.id);
-    assert!(denied(door.login(bearer(), "10.0.0.8:1").await), "it was ended");
+    assert!(denied(auth.login(bearer(), "10.0.0.8:1").await), "it was ended");
     let foreign = Credentials::Bearer(Zeroizing::new("tb1.1.x.y".to_owned()));
-    assert!(denied(door.login(foreign, "10.0.0.8:1").await));
-    assert_eq!(facts(&door).iter().filter(|fact| fact.0 == "login_failed").count(), 2);
+    assert!(denied(auth.login(foreign, "10.0.0.8:1").await));
+    assert_eq!(facts(&auth).iter().filter(|fact| fact.0 == "login_failed").count(), 2);
 }
 
 #[tokio::test]
 async fn certificates_let_in_the_user_whom_they_name() {
-    let (_, door) = door().await;
+    let (_, auth) = auth().await;
     let of = |common_name: Option<&str>| {
         let common_name = common_name.map(str::to_owned);
         let subject = "CN=x".to_owned();
@@ -224,49 +224,49 @@ async fn certificates_let_in_the_user_whom_they_name() {
         Credentials::Certificate(Arc::new(shown))
     };
     for _ in 0..3 {
-        let login = door.login(of(Some("alice")), "10.0.0.7:1").await.expect("alice");
-        assert_eq!(login.caller.via, Via::Certificate { subject: "CN=x".to_owned() });
+        let login = auth.login(of(Some("alice")), "10.0.0.7:1").await.expect("alice");
+        assert_eq!(login.caller.via, AuthMethod::Certificate { subject: "CN=x".to_owned() });
     }
     for credentials in [of(Some("mallory")), of(Some("nobody")), of(None)] {
-        let denied = door.login(credentials, "10.0.0.7:1").await;
+        let denied = auth.login(credentials, "10.0.0.7:1").await;
         assert_eq!(denied.err(), Some(Denied::Credentials));
     }
-    let logins = facts(&door).into_iter().filter(|fact| fact.0 == "login").count();
+    let logins = facts(&auth).into_iter().filter(|fact| fact.0 == "login").count();
     assert_eq!(logins, 1, "one login, not one per request");
 }
 
 #[tokio::test]
 async fn the_socket_lets_in_whom_both_sides_know_by_one_name() {
-    let (_, door) = door().await;
-    let login = |uid| door.login(Credentials::Unix { uid, pid: 77 }, "unix:11:0:77");
+    let (_, auth) = auth().await;
+    let login = |uid| auth.login(Credentials::Unix { uid, pid: 77 }, "unix:11:0:77");
     assert_eq!(login(0).await.expect("root").caller.user, "root");
     assert_eq!(login(1001).await.expect("alice").caller.user, "alice");
     // Disabled; the same uid but another name; known to nobody; no name on this machine.
     for uid in [1002, 1003, 2001] {
         assert_eq!(login(uid).await.err(), Some(Denied::NoUser), "{uid}");
     }
-    let (_, mut door) = self::door().await;
-    door.os_name = |_| Some("bob".to_owned());
-    let denied = door.login(Credentials::Unix { uid: 1001, pid: 77 }, "unix:11:1001:77").await;
+    let (_, mut auth) = self::auth().await;
+    auth.os_name = |_| Some("bob".to_owned());
+    let denied = auth.login(Credentials::Unix { uid: 1001, pid: 77 }, "unix:11:1001:77").await;
     assert_eq!(denied.err(), Some(Denied::NoUser));
 }
 
 #[tokio::test]
 async fn a_directory_server_that_hangs_takes_two_threads() {
     static ASKED: AtomicU64 = AtomicU64::new(0);
-    let (_, mut door) = door().await;
-    door.os_name = |_| {
+    let (_, mut auth) = auth().await;
+    auth.os_name = |_| {
         ASKED.fetch_add(1, Ordering::Relaxed);
         std::thread::sleep(NAME_WAIT * 2);
         None
     };
-    let call = || door.login(Credentials::Unix { uid: 1001, pid: 77 }, "unix:11:1001:77");
+    let call = || auth.login(Credentials::Unix { uid: 1001, pid: 77 }, "unix:11:1001:77");
     let (one, two, three) = tokio::join!(call(), call(), call());
     for late in [one, two, three] {
         assert_eq!(late.err(), Some(Denied::Busy));
     }
     assert_eq!(ASKED.load(Ordering::Relaxed), 2);
-    let unknown = door.login(Credentials::Unix { uid: 2001, pid: 77 }, "unix:11:2001:77").await;
+    let unknown = auth.login(Credentials::Unix { uid: 2001, pid: 77 }, "unix:11:2001:77").await;
     assert_eq!(unknown.err(), Some(Denied::NoUser), "nobody is asked for who is no user here");
 }
 

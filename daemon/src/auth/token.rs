@@ -8,9 +8,9 @@
 //! A token of an older cluster key is refused: a removed node has that key and could make tokens
 //! for anybody.
 
-use crate::home::keys::cluster::{ClusterKeys, parse_number, random};
-use crate::home::keys::{KeyError, one_time_hash};
-use crate::home::secret::Secret;
+use crate::local::keys::cluster::{ClusterKeys, parse_number, random};
+use crate::local::keys::{KeyError, one_time_hash};
+use crate::local::secret::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, Serialize};
 use tiebeam_core::expiry::Now;

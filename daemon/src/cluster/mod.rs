@@ -6,38 +6,38 @@
 //! snapshot files that they fetch, `orders` the snapshot that this node is to fetch, `clock` what
 //! is known of the members' clocks. Nothing here decides what a change means: that is core's.
 
-pub mod ask;
-pub mod clock;
-mod commits;
-pub mod given;
-pub mod orders;
-mod passed;
+pub mod clock_skew;
+mod commit_waiters;
+mod forwarded_calls;
 pub mod peer;
 mod report;
+pub mod rpc;
+pub mod snapshot_offer;
+pub mod snapshot_source;
+pub mod stop_reason;
 pub mod voters;
-pub mod words;
 
-use crate::cluster::clock::Clocks;
+use crate::cluster::clock_skew::Clocks;
 use crate::cluster::peer::{Directory, PeerAddress, Peers};
-use crate::state::board::Board;
+use crate::state::applied::AppliedState;
 use crate::state::raft::Outbox;
 use crate::state::role::Role;
-use commits::Commits;
-use given::Given;
-use orders::Orders;
-use passed::Passed;
+use commit_waiters::CommitWaiters;
+use forwarded_calls::ForwardedCalls;
 pub use report::{Histories, MemberReport};
+use snapshot_offer::SnapshotOffers;
+use snapshot_source::OpenSnapshots;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::commit::{Heard, Parted};
+use tiebeam_core::commit_wait::{CommitStatus, MemberProgress};
 use tiebeam_core::expiry::Now;
 use tiebeam_core::member::RaftId;
-use tiebeam_executor::commit::{self, Hearsay, Wait};
-use tiebeam_replica::Mark;
-use tiebeam_replica::prefix::Held;
+use tiebeam_executor::commit_wait::{self, CommitWait, MemberView};
+use tiebeam_replica::LogPosition;
+use tiebeam_replica::compaction::DurableRange;
 use tokio::sync::{Notify, watch};
 
 /// A raft message of a member.
@@ -51,13 +51,13 @@ pub const FRAME_WORDS: u8 = 4;
 /// How long a member that fails waits for its last words to leave.
 const WORDS_WAIT: Duration = Duration::from_millis(200);
 /// How often the master looks who is online while somebody waits for a commit.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What this node knows of its cluster.
 pub struct Cluster {
     /// This node in raft.
     pub raft_id: u64,
-    board: Arc<Board>,
+    applied: Arc<AppliedState>,
     cluster_id: String,
     election_timeout: Duration,
     /// Addresses of members from this node's settings. They win over the configuration.
@@ -65,13 +65,13 @@ pub struct Cluster {
     role: watch::Receiver<Role>,
     peers: OnceLock<Arc<Peers>>,
     reports: Mutex<BTreeMap<u64, MemberReport>>,
-    commits: Commits,
+    commits: CommitWaiters,
     /// Calls that are answered once the members have applied what they propose.
     awaited: AtomicU64,
     /// The newest index that a caller was told to be committed.
     told_committed: AtomicU64,
     /// The snapshot that this node is to fetch.
-    pub orders: Orders,
+    pub orders: SnapshotOffers,
     /// Whether everything that was committed when this process started is applied.
     caught_up: AtomicBool,
     /// Fires when a member told something that its master may have to act on.
@@ -83,11 +83,11 @@ pub struct Cluster {
     /// The members' wall clocks.
     pub clocks: Clocks,
     /// Calls that members passed on to this node.
-    pub passed: Passed,
+    pub passed: ForwardedCalls,
     /// Snapshots that members fetch from this node.
-    pub given: Given,
+    pub given: OpenSnapshots,
     /// Why members stopped.
-    pub words: words::Heard,
+    pub words: stop_reason::StopNotices,
 }
 
 /// What the raft thread needs of the cluster; it must not see the rest.
@@ -104,7 +104,7 @@ impl Outbox for ClusterOutbox {
         }
     }
 
-    fn fetch_snapshot(&self, mark: Mark) {
+    fn fetch_snapshot(&self, mark: LogPosition) {
         self.0.orders.put(mark);
     }
 
@@ -123,7 +123,7 @@ impl Directory for Cluster {
     }
 
     fn members(&self) -> Vec<PeerAddress> {
-        let state = self.board.state();
+        let state = self.applied.state();
         let others = state.members.values().filter(|member| member.raft_id != self.raft_id);
         others
             .filter_map(|member| {
@@ -144,17 +144,17 @@ pub fn address_of(state: &State, raft_id: u64) -> Option<String> {
 }
 
 /// A call that waits for the members, counted until this is dropped.
-pub struct Awaits(Arc<Cluster>);
+pub struct CommitWaitGuard(Arc<Cluster>);
 
-impl Awaits {
+impl CommitWaitGuard {
     /// Counts one.
-    pub fn begin(cluster: &Arc<Cluster>) -> Awaits {
+    pub fn begin(cluster: &Arc<Cluster>) -> CommitWaitGuard {
         cluster.awaited.fetch_add(1, Ordering::Relaxed);
-        Awaits(cluster.clone())
+        CommitWaitGuard(cluster.clone())
     }
 }
 
-impl Drop for Awaits {
+impl Drop for CommitWaitGuard {
     fn drop(&mut self) {
         self.0.awaited.fetch_sub(1, Ordering::Relaxed);
     }
@@ -167,15 +167,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Cluster {
     /// The moment by which permits and tokens expire.
     pub fn expiry_clock(&self) -> Now {
-        let wall = self.clocks.wall_for_expiry(&self.board.state());
-        Now { clock_us: self.board.clock_us(), wall }
+        let wall = self.clocks.wall_for_expiry(&self.applied.state());
+        Now { clock_us: self.applied.clock_us(), wall }
     }
 
     /// What a node knows before it has heard anything.
     pub fn new(
         raft_id: u64,
         cluster_id: String,
-        board: Arc<Board>,
+        applied: Arc<AppliedState>,
         role: watch::Receiver<Role>,
         election_timeout: Duration,
         addresses: BTreeMap<u32, String>,
@@ -183,24 +183,24 @@ impl Cluster {
         Cluster {
             addresses,
             raft_id,
-            board,
+            applied,
             cluster_id,
             election_timeout,
             role,
             peers: OnceLock::new(),
             reports: Mutex::default(),
-            commits: Commits::default(),
+            commits: CommitWaiters::default(),
             awaited: AtomicU64::new(0),
             told_committed: AtomicU64::new(0),
-            orders: Orders::default(),
+            orders: SnapshotOffers::default(),
             caught_up: AtomicBool::new(false),
             reported: Notify::new(),
             key: AtomicU64::new(0),
             misses_key: Mutex::default(),
             clocks: Clocks::new(RaftId(raft_id).node()),
-            passed: Passed::default(),
-            given: Given::default(),
-            words: words::Heard::default(),
+            passed: ForwardedCalls::default(),
+            given: OpenSnapshots::default(),
+            words: stop_reason::StopNotices::default(),
         }
     }
 
@@ -227,14 +227,14 @@ impl Cluster {
 
     /// Whether this node leads and has applied the first entry of its term.
     pub fn is_master(&self) -> bool {
-        self.role.borrow().office().is_master(&self.board.state())
+        self.role.borrow().leadership().is_master(&self.applied.state())
     }
 
     /// The leader, if it was heard within one election timeout. A learner and a node that was
     /// removed never campaign: what raft last told them of a leader stands for ever.
     pub fn leader(&self) -> Option<u64> {
         let leader = self.role.borrow().leader?;
-        let is_member = self.board.state().members.contains_key(&self.own());
+        let is_member = self.applied.state().members.contains_key(&self.own());
         (is_member && self.is_online(leader)).then_some(leader)
     }
 
@@ -252,7 +252,8 @@ impl Cluster {
     /// Whether anything came from a member within one election timeout, and it did not say that it
     /// stops; this node always answers.
     pub fn is_online(&self, raft_id: u64) -> bool {
-        let heard = || self.heard_within(raft_id).is_some_and(|ago| ago <= self.election_timeout);
+        let heard =
+            || self.since_last_contact(raft_id).is_some_and(|ago| ago <= self.election_timeout);
         raft_id == self.raft_id || (!self.has_left(raft_id) && heard())
     }
 
@@ -262,18 +263,18 @@ impl Cluster {
     }
 
     /// How long ago a member was last heard.
-    pub fn heard_within(&self, raft_id: u64) -> Option<Duration> {
-        self.peers.get()?.heard(raft_id).map(|at| at.elapsed())
+    pub fn since_last_contact(&self, raft_id: u64) -> Option<Duration> {
+        self.peers.get()?.last_contact(raft_id).map(|at| at.elapsed())
     }
 
     /// Whether a node is a member that does not answer.
     pub fn is_offline(&self, node: u32) -> bool {
-        self.board.state().members.contains_key(&node) && self.node_state(node) == "offline"
+        self.applied.state().members.contains_key(&node) && self.node_state(node) == "offline"
     }
 
     /// A node's state in one word: `online`, `offline` or `joining`.
     pub fn node_state(&self, node: u32) -> &'static str {
-        let state = self.board.state();
+        let state = self.applied.state();
         match state.members.get(&node) {
             Some(member) if member.joining => "joining",
             Some(member) if self.is_online(member.raft_id) => "online",
@@ -294,9 +295,9 @@ impl Cluster {
     }
 
     /// What the master knows of a member, in its own term.
-    fn heard(&self, raft_id: u64, term: u64) -> Heard {
+    fn heard(&self, raft_id: u64, term: u64) -> MemberProgress {
         let report = self.report_of(raft_id).filter(|report| report.term == term);
-        Heard {
+        MemberProgress {
             applied: report.map_or(0, |report| report.applied),
             online: self.is_online(raft_id) && !report.is_some_and(|report| report.log_stalls),
         }
@@ -316,7 +317,7 @@ impl Cluster {
         }
         self.commits.raise(|| self.applied_by_all());
         let told = |report: &MemberReport| (report.term, report.feature_level, report.key);
-        let state = self.board.state();
+        let state = self.applied.state();
         let joins = state.member_of(from).is_some_and(|(_, member)| member.joining);
         if joins || before.as_ref().map(told) != Some(told(&report)) {
             self.reported.notify_one();
@@ -348,7 +349,7 @@ impl Cluster {
     }
 
     /// What this master knows of the members in a term.
-    pub fn hearsay(&self, term: u64) -> impl Hearsay {
+    pub fn member_view(&self, term: u64) -> impl MemberView {
         move |raft_id| self.heard(raft_id, term)
     }
 
@@ -364,7 +365,7 @@ impl Cluster {
     /// The index that every awaited member which is online has applied.
     fn applied_by_all(&self) -> u64 {
         let term = self.role.borrow().term;
-        commit::applied_by_all(&self.board.state(), self.own(), &self.hearsay(term))
+        commit_wait::applied_by_all(&self.applied.state(), self.own(), &self.member_view(term))
     }
 
     /// Whether the change at `index` may be called committed now, and whoever asks is told the
@@ -375,24 +376,25 @@ impl Cluster {
 
     /// Waits until the change at `index`, applied here, is committed, at most `commit_wait_ms`.
     /// `None` if this node is not the master any more: it may not say so.
-    pub async fn committed(&self, index: u64) -> Option<Parted> {
+    pub async fn committed(&self, index: u64) -> Option<CommitStatus> {
         let begin = tokio::time::Instant::now();
         let passed_us = || u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let state = self.board.state();
-        let wait = Wait::begin(&state, self.role.borrow().office(), index, 0);
+        let state = self.applied.state();
+        let wait = CommitWait::begin(&state, self.role.borrow().leadership(), index, 0);
         let until = begin + Duration::from_micros(wait.until_us());
         if !wait.is_over(self.settled(), 0) {
             let mut told = self.commits.wait(index);
             loop {
-                let look = (tokio::time::Instant::now() + LOOK_EVERY).min(until);
+                let look = (tokio::time::Instant::now() + POLL_INTERVAL).min(until);
                 let woken = tokio::time::timeout_at(look, &mut told).await.is_ok();
                 if woken || wait.is_over(self.settled(), passed_us()) {
                     break;
                 }
             }
         }
-        let office = self.role.borrow().office();
-        let parted = wait.answer(&state, self.own(), office, &self.hearsay(office.term))?;
+        let leadership = self.role.borrow().leadership();
+        let parted =
+            wait.answer(&state, self.own(), leadership, &self.member_view(leadership.term))?;
         self.told_committed.fetch_max(index, Ordering::Relaxed);
         Some(parted)
     }
@@ -425,25 +427,28 @@ impl Cluster {
     }
 
     /// Tells every member why this node stops; `why` is empty if somebody stops it.
-    pub fn say_why(&self, why: &str) {
+    pub fn broadcast_stop_reason(&self, why: &str) {
         let Some(peers) = self.peers.get() else { return };
-        let words = words::Words { time: crate::home::clock::wall_now(), why: why.to_owned() };
+        let words =
+            stop_reason::StopNotice { time: crate::local::clock::wall_now(), why: why.to_owned() };
         for member in self.others() {
             peers.send(member, FRAME_WORDS, words.encode());
         }
     }
 
     /// The same before this process ends at once. Returns the time that the words need to leave.
-    pub fn say_last_words(&self, why: &str) -> Duration {
-        self.say_why(why);
+    pub fn broadcast_fatal_error(&self, why: &str) -> Duration {
+        self.broadcast_stop_reason(why);
         if self.others().is_empty() { Duration::ZERO } else { WORDS_WAIT }
     }
 
     /// What each member has durably in its history, as it said, and `own` of this node.
     pub fn histories(&self, own: MemberReport) -> Histories {
-        let held =
-            |report: &MemberReport| Held { from: report.history_from, to: report.history_to };
-        let state = self.board.state();
+        let held = |report: &MemberReport| DurableRange {
+            from: report.history_from,
+            to: report.history_to,
+        };
+        let state = self.applied.state();
         let members = state.members.values().map(|member| member.raft_id);
         let others = members.filter(|raft_id| *raft_id != self.raft_id);
         let told = others.filter_map(|raft_id| Some((raft_id, held(&self.report_of(raft_id)?))));
@@ -456,7 +461,7 @@ impl Cluster {
     }
 
     /// Tells the members what each of them has.
-    pub fn tell_histories(&self, histories: &Histories) {
+    pub fn broadcast_durable_ranges(&self, histories: &Histories) {
         let Some(peers) = self.peers.get() else { return };
         let frame = histories.encode();
         for member in self.others() {

@@ -5,7 +5,7 @@
 //! earlier one ignores what it does not know.
 
 use std::collections::BTreeMap;
-use tiebeam_replica::prefix::Held;
+use tiebeam_replica::compaction::DurableRange;
 
 /// The format that this version writes.
 const FORMAT: u8 = 1;
@@ -98,7 +98,7 @@ impl MemberReport {
 }
 
 /// What each member has durably in its history, as the master tells it.
-pub struct Histories(pub BTreeMap<u64, Held>);
+pub struct Histories(pub BTreeMap<u64, DurableRange>);
 
 impl Histories {
     /// The frame's bytes.
@@ -124,7 +124,7 @@ impl Histories {
             Some(u64::from_le_bytes(bytes.try_into().ok()?))
         };
         let row = |row: &[u8]| {
-            let held = Held { from: number(row, 1)?, to: number(row, 2)? };
+            let held = DurableRange { from: number(row, 1)?, to: number(row, 2)? };
             Some((number(row, 0)?, held))
         };
         rows.map(row).collect::<Option<_>>().map(Histories)
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn histories_survive_their_frame_and_a_torn_one_is_refused() {
-        let held = |from, to| Held { from, to };
+        let held = |from, to| DurableRange { from, to };
         let all = BTreeMap::from([(7, held(1, 90)), (9, held(5, 4))]);
         let bytes = Histories(all.clone()).encode();
         assert_eq!(Histories::decode(&bytes).map(|histories| histories.0), Some(all));

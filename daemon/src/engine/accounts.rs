@@ -20,12 +20,12 @@ pub struct FirstJobs(Mutex<HashMap<u64, u64>>);
 impl Engine {
     /// A caller, for the question of which jobs are the caller's to see.
     pub fn viewer(&self, user: &str) -> Viewer {
-        Viewer::new(&self.board.state(), user, self.first_job_of(user))
+        Viewer::new(&self.applied.state(), user, self.first_job_of(user))
     }
 
     /// The sequence number from which the jobs of this name are those of its present account.
     pub fn first_job_of(&self, user: &str) -> u64 {
-        let state = self.board.state();
+        let state = self.applied.state();
         if let Some(first) = state.first_jobs.get(user) {
             return *first;
         }

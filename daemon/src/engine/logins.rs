@@ -1,27 +1,27 @@
 //! Logins against the newest State: who proved to be whom, and whether that still stands.
 
 use super::Engine;
-use super::propose::tell_master;
+use super::propose::propose_via_master;
 use crate::auth;
 use std::sync::Arc;
 use tiebeam_core::proposal::{Body, Rehash};
 use tiebeam_core::{State, settings};
-use tiebeamd_front::seam::{Caller, Standing, Via};
+use tiebeamd_front::service::{AuthMethod, Caller, LoginStatus};
 
 /// A caller who proved to be `user` by a one-time secret; `None` if there is no such user.
 pub fn caller_by_secret(state: &State, user: &str) -> Option<Arc<Caller>> {
     let credential_revision = state.credential_revision(user)?;
     let user = user.to_owned();
-    Some(Arc::new(Caller { user, via: Via::Basic, expires_us: None, credential_revision }))
+    Some(Arc::new(Caller { user, via: AuthMethod::Basic, expires_us: None, credential_revision }))
 }
 
 /// Puts our own hash in the place of a migrated one, after a login that verified it.
-pub async fn keep_rehash(engine: &Engine, login: &auth::Login) {
+pub async fn store_rehash(engine: &Engine, login: &auth::Login) {
     let Some(new) = &login.rehash else { return };
-    let Some(old) = verified_hash(&engine.board.state(), login) else { return };
+    let Some(old) = verified_hash(&engine.applied.state(), login) else { return };
     let rehash = Rehash { user: login.caller.user.clone(), old, new: new.expose().clone() };
     // If it cannot be kept now, the next login tries again.
-    let _ = tell_master(engine, Body::Rehash(rehash)).await;
+    let _ = propose_via_master(engine, Body::Rehash(rehash)).await;
 }
 
 /// The hash that a login was verified against; `None` if the user was changed since: it may be
@@ -38,31 +38,31 @@ pub fn takes_certificates(state: &State) -> bool {
 }
 
 /// Whether a login is still good, by the State of this node.
-pub fn standing(engine: &Engine, caller: &Caller) -> Standing {
-    standing_at(&engine.board.state(), engine.board.clock_us(), caller)
+pub fn login_status(engine: &Engine, caller: &Caller) -> LoginStatus {
+    login_status_at(&engine.applied.state(), engine.applied.clock_us(), caller)
 }
 
 /// By cluster time, as at the login: the wall clocks of two nodes may be years apart.
-fn standing_at(state: &State, clock_us: u64, caller: &Caller) -> Standing {
+fn login_status_at(state: &State, clock_us: u64, caller: &Caller) -> LoginStatus {
     let revoked = match &caller.via {
-        Via::Bearer { token_id } => auth::token::is_ended(state, token_id),
-        Via::Certificate { .. } => !takes_certificates(state),
-        Via::Basic | Via::Unix { .. } => false,
+        AuthMethod::Bearer { token_id } => auth::token::is_ended(state, token_id),
+        AuthMethod::Certificate { .. } => !takes_certificates(state),
+        AuthMethod::Basic | AuthMethod::Unix { .. } => false,
     };
     let same = state.credential_revision(&caller.user) == Some(caller.credential_revision);
     if revoked || !same || !state.is_enabled(&caller.user) {
-        return Standing::Revoked;
+        return LoginStatus::Revoked;
     }
     if caller.expires_us.is_some_and(|end_us| end_us <= clock_us) {
-        return Standing::Expired;
+        return LoginStatus::Expired;
     }
-    Standing::Good
+    LoginStatus::Good
 }
 
 /// Resolves when a login is revoked; never, if it is not.
 pub async fn until_revoked(engine: &Engine, caller: &Caller) {
-    let mut changes = engine.board.follow_cluster();
-    while standing(engine, caller) != Standing::Revoked {
+    let mut changes = engine.applied.follow_cluster();
+    while login_status(engine, caller) != LoginStatus::Revoked {
         if changes.changed().await.is_err() {
             return std::future::pending().await;
         }
@@ -82,7 +82,7 @@ mod tests {
         let revision = state.credential_revision("admin").expect("there is an admin");
         let caller = Caller {
             user: "admin".to_owned(),
-            via: Via::Basic,
+            via: AuthMethod::Basic,
             expires_us: None,
             credential_revision: revision,
         };
@@ -99,14 +99,14 @@ mod tests {
         let state = fixture::state();
         let caller = Caller {
             user: "admin".to_owned(),
-            via: Via::Bearer { token_id: "t".to_owned() },
+            via: AuthMethod::Bearer { token_id: "t".to_owned() },
             expires_us: Some(5_000),
             credential_revision: state.credential_revision("admin").expect("there is an admin"),
         };
-        assert_eq!(standing_at(&state, 4_999, &caller), Standing::Good);
-        assert_eq!(standing_at(&state, 5_000, &caller), Standing::Expired);
+        assert_eq!(login_status_at(&state, 4_999, &caller), LoginStatus::Good);
+        assert_eq!(login_status_at(&state, 5_000, &caller), LoginStatus::Expired);
         let mut ended = state;
         ended.revoked.insert(Arc::from("t"), 5_000);
-        assert_eq!(standing_at(&ended, 4_999, &caller), Standing::Revoked);
+        assert_eq!(login_status_at(&ended, 4_999, &caller), LoginStatus::Revoked);
     }
 }

@@ -7,33 +7,33 @@
 //! something (`propose`).
 
 pub mod accounts;
-pub mod arrears;
-pub mod codes;
-pub mod flight;
+pub mod history_scan;
+pub mod inflight_locks;
+pub mod login_codes;
 pub mod logins;
-pub mod past;
 pub mod probe;
 pub mod propose;
 pub mod published;
 pub mod quota;
 pub mod records;
+pub mod retry_errors;
 pub mod subscriptions;
 pub mod users;
 pub mod volatile;
-pub mod waiting;
+pub mod wait_limits;
 
 use crate::auth::Authenticator;
-use crate::engine::flight::Flight;
+use crate::engine::inflight_locks::SharedInflightLocks;
 use crate::engine::published::Published;
 use crate::engine::volatile::VolatileResults;
-use crate::engine::waiting::Waiting;
-use crate::home::identity::Identity;
-use crate::home::keys::Keys;
-use crate::home::notices::Notices;
-use crate::home::settings::Settings;
-use crate::home::space::Space;
-use crate::state::board::Board;
-use crate::state::counters::Metrics;
+use crate::engine::wait_limits::WaitLimits;
+use crate::local::disk_space::DiskSpace;
+use crate::local::identity::Identity;
+use crate::local::keys::Keys;
+use crate::local::observation_spool::ObservationSpool;
+use crate::local::settings::Settings;
+use crate::state::applied::AppliedState;
+use crate::state::metrics::Metrics;
 use crate::state::proposer::Proposer;
 use crate::state::role::Role;
 use arc_swap::ArcSwap;
@@ -57,7 +57,7 @@ pub struct Engine {
     /// Its keys.
     pub keys: Arc<Keys>,
     /// The newest State.
-    pub board: Arc<Board>,
+    pub applied: Arc<AppliedState>,
     /// The way into the log.
     pub proposer: Proposer,
     /// The other members.
@@ -77,23 +77,23 @@ pub struct Engine {
     /// The process that looks at devices.
     pub probe: probe::Probe,
     /// This member's firmware files.
-    pub depot: Arc<tiebeamd_store::depot::Depot>,
+    pub image_store: Arc<tiebeamd_store::images::ImageStore>,
     /// What this master owes and could not do.
-    pub arrears: arrears::Arrears,
+    pub retry_errors: retry_errors::RetryErrors,
     /// The console's codes.
-    pub codes: codes::Codes,
+    pub codes: login_codes::LoginCodes,
     /// What this node saw and the cluster may not know yet.
-    pub notices: Arc<Notices>,
+    pub observations: Arc<ObservationSpool>,
     /// Logins.
     pub auth: Authenticator,
     /// Locks of plans that are on their way into the log.
-    pub flight: Flight,
+    pub inflight_locks: SharedInflightLocks,
     /// Results that no record keeps.
     pub volatile: VolatileResults,
     /// Subscriptions that are polled.
     pub subscriptions: subscriptions::Subscriptions,
     /// How many calls wait.
-    pub waiting: Arc<Waiting>,
+    pub waiting: Arc<WaitLimits>,
     /// Where the jobs of each account begin.
     pub first_jobs: accounts::FirstJobs,
     /// Bytes of large parameters that each user's reads put into the history.
@@ -103,7 +103,7 @@ pub struct Engine {
     /// What was published.
     pub published: Published,
     /// Room on the disk.
-    pub space: Arc<Space>,
+    pub space: Arc<DiskSpace>,
     /// Counters.
     pub metrics: Arc<Metrics>,
     /// The certificate that clients see.
@@ -118,7 +118,7 @@ pub struct Engine {
 
 impl Engine {
     /// Pauses a loop; false once the node stops.
-    pub async fn rest(&self, pause: std::time::Duration) -> bool {
+    pub async fn sleep_unless_stopped(&self, pause: std::time::Duration) -> bool {
         self.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()
     }
 
@@ -140,7 +140,7 @@ impl Engine {
         &self,
     ) -> Result<Arc<State>, crate::state::proposer::ProposeError> {
         let index = self.proposer.read_index().await?;
-        self.board.applied(index).await;
-        Ok(self.board.state())
+        self.applied.applied(index).await;
+        Ok(self.applied.state())
     }
 }

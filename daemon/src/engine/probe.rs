@@ -8,8 +8,8 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tiebeam_devices::cell::Fault;
-use tiebeam_devices::order::{Request, Surveyed};
+use tiebeam_devices::cell::CheckFailureKind;
+use tiebeam_devices::probe_protocol::{ProbeRequest, SurveyResult};
 use tiebeamd_probe::{ARGUMENT, INHERITED, PAUSE_AFTER_DENIAL, SURVEY};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -25,7 +25,7 @@ const SURVEYS_MAX: usize = 256;
 pub const MARGIN: Duration = Duration::from_secs(4);
 
 /// A request on its way: its number, its line, and where the answer goes.
-type Order = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<Surveyed>);
+type Order = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<SurveyResult>);
 
 /// The way to the probe.
 pub struct Probe {
@@ -63,8 +63,9 @@ impl Probe {
     ///
     /// # Errors
     /// The probe cannot be started, has ended, or does not answer.
-    pub async fn ask(&self, mut request: Request) -> Surveyed {
-        let failed = |why: &str| Fault::Failed.because(format!("the member's probe {why}"));
+    pub async fn request(&self, mut request: ProbeRequest) -> SurveyResult {
+        let failed =
+            |why: &str| CheckFailureKind::Failed.because(format!("the member's probe {why}"));
         let _room = self.room.try_acquire().map_err(|_| failed("has too many surveys"))?;
         request.number = self.numbers.fetch_add(1, Relaxed);
         let line = Zeroizing::new(serde_json::to_vec(&request).unwrap_or_default());
@@ -121,7 +122,7 @@ async fn serve(
 ) -> io::Result<()> {
     let pipes = child.stdin.take().zip(child.stdout.take());
     let (mut input, output) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
-    let replies = Mutex::new(BTreeMap::<u64, oneshot::Sender<Surveyed>>::new());
+    let replies = Mutex::new(BTreeMap::<u64, oneshot::Sender<SurveyResult>>::new());
     let waiting = || replies.lock().unwrap_or_else(PoisonError::into_inner);
     let write = async {
         let mut next = Some(first);
@@ -138,7 +139,7 @@ async fn serve(
     let read = async {
         let mut lines = BufReader::new(output).lines();
         while let Some(line) = lines.next_line().await? {
-            let (number, answer): (u64, Surveyed) = serde_json::from_str(&line)?;
+            let (number, answer): (u64, SurveyResult) = serde_json::from_str(&line)?;
             let _ = waiting().remove(&number).map(|reply| reply.send(answer));
         }
         Err(io::Error::other(format!("it ended with {}", child.wait().await?)))

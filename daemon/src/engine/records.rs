@@ -22,7 +22,7 @@ impl Engine {
     /// # Errors
     /// The history cannot tell whether there is one.
     pub fn job(&self, id: &str) -> Result<Option<(Arc<JobRecord>, bool)>, Unreadable> {
-        let state = self.board.state();
+        let state = self.applied.state();
         if let Some(job) = state.live_job(id) {
             return Ok(Some((job.record.clone(), job.has_ended())));
         }
@@ -37,7 +37,7 @@ impl Engine {
         if tiebeam_core::job::parse_job_id(id).is_none() {
             return Ok(None);
         }
-        let floor = self.board.state().chain.floor_index.max(1);
+        let floor = self.applied.state().chain.floor_index.max(1);
         let found = found_or_missing(
             || !self.history.gaps(floor).is_empty(),
             || {
@@ -87,7 +87,7 @@ pub fn revisions(
     below: Option<u64>,
     limit: usize,
 ) -> Result<Vec<Arc<JobRecord>>, HistoryError> {
-    let state = engine.board.state();
+    let state = engine.applied.state();
     let below = below.unwrap_or(u64::MAX);
     let wanted = |record: &Arc<JobRecord>| record.result.result_revision < Some(below);
     let mut records: Vec<_> = uncommitted(&state).into_iter().filter(wanted).take(limit).collect();
@@ -109,7 +109,7 @@ pub fn revisions(
 /// # Errors
 /// The history cannot be read.
 pub fn revision(engine: &Engine, revision: u64) -> Result<Option<Arc<JobRecord>>, HistoryError> {
-    let live = uncommitted(&engine.board.state());
+    let live = uncommitted(&engine.applied.state());
     if let Some(record) = live.into_iter().find(|r| r.result.result_revision == Some(revision)) {
         return Ok(Some(record));
     }

@@ -2,12 +2,12 @@
 //!
 //! The events themselves are on the board; `methods/events.rs` brings both together.
 
-use crate::state::progress::Word;
+use crate::state::progress::ProgressUpdate;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tiebeam_core::effect::{Event, What};
+use tiebeam_core::effect::{Event, EventBody};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Longest time that a call waits for events, in seconds.
@@ -112,19 +112,19 @@ impl Filter {
     /// Whether `user` asked for this event.
     pub fn wants(&self, user: &str, event: &Event) -> bool {
         let (kind, job) = match &event.what {
-            What::Stage { job, .. } => ("stage", job),
-            What::Command { job, .. } => ("command", job),
-            What::Config { job, .. } => ("config", job),
+            EventBody::Stage { job, .. } => ("stage", job),
+            EventBody::Command { job, .. } => ("command", job),
+            EventBody::Config { job, .. } => ("config", job),
             // They are about no job: asking for the kind is asking for them.
-            What::Node { .. } => return self.kinds.contains("node"),
-            What::Cluster { .. } => return self.kinds.contains("cluster"),
-            What::Master { .. } => return self.kinds.contains("master"),
+            EventBody::Node { .. } => return self.kinds.contains("node"),
+            EventBody::Cluster { .. } => return self.kinds.contains("cluster"),
+            EventBody::Master { .. } => return self.kinds.contains("master"),
         };
         self.of_kind(kind) && self.of_job(user, event.user(), job)
     }
 
     /// Whether `user` asked for this word of progress.
-    pub fn wants_word(&self, user: &str, word: &Word) -> bool {
+    pub fn wants_word(&self, user: &str, word: &ProgressUpdate) -> bool {
         self.of_kind("progress") && self.of_job(user, &word.user, &word.job)
     }
 }
@@ -166,7 +166,7 @@ pub fn cursor_text(cursor: (u64, u32)) -> String {
 
 /// How far a subscriber has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SubscriberCursor {
     /// The last event.
     pub cursor: (u64, u32),
     /// Words of progress that there were: those that passed before are told to nobody.
@@ -188,7 +188,7 @@ struct Polled {
 struct Subscription {
     user: String,
     filter: Filter,
-    at: Place,
+    at: SubscriberCursor,
     used: Instant,
 }
 
@@ -201,7 +201,12 @@ impl Subscriptions {
     ///
     /// # Errors
     /// The user has too many.
-    pub fn add(&self, user: &str, filter: Filter, at: Place) -> Result<String, RpcError> {
+    pub fn add(
+        &self,
+        user: &str,
+        filter: Filter,
+        at: SubscriberCursor,
+    ) -> Result<String, RpcError> {
         let mut polled = self.polled();
         polled.by_id.retain(|_, subscription| subscription.used.elapsed() < IDLE);
         if polled.by_id.values().filter(|s| s.user == user).count() >= PER_USER_MAX {
@@ -209,7 +214,7 @@ impl Subscriptions {
             return Err(RpcError::new(ErrorCode::TooBusy, text).hint("end some with unsubscribe"));
         }
         // Of another process no client may find its own: it would be another one's.
-        let number = crate::home::keys::cluster::random::<8>().map_err(|_| no_number())?;
+        let number = crate::local::keys::cluster::random::<8>().map_err(|_| no_number())?;
         let id = format!("s{}", tiebeam_proto::canonical::hex(&number));
         let subscription = Subscription { user: user.to_owned(), filter, at, used: Instant::now() };
         polled.by_id.insert(id.clone(), subscription);
@@ -220,7 +225,7 @@ impl Subscriptions {
     ///
     /// # Errors
     /// There is no such subscription.
-    pub fn find(&self, user: &str, id: &str) -> Result<(Filter, Place), RpcError> {
+    pub fn find(&self, user: &str, id: &str) -> Result<(Filter, SubscriberCursor), RpcError> {
         let mut polled = self.polled();
         let found = polled.by_id.get_mut(id).filter(|subscription| subscription.user == user);
         let unknown = || {
@@ -234,7 +239,7 @@ impl Subscriptions {
     }
 
     /// Keeps how far a subscription was read.
-    pub fn read_to(&self, id: &str, at: Place) {
+    pub fn read_to(&self, id: &str, at: SubscriberCursor) {
         if let Some(kept) = self.polled().by_id.get_mut(id) {
             kept.at = at;
             kept.used = Instant::now();

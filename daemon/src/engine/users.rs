@@ -3,26 +3,30 @@
 use crate::auth::{Account, Users};
 use crate::cluster::Cluster;
 use crate::engine::logins::takes_certificates;
-use crate::home::certificate::is_user_name;
-use crate::state::board::Board;
+use crate::local::certificate::is_user_name;
+use crate::state::applied::AppliedState;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::expiry::Now;
 use tiebeam_core::level;
 use tiebeam_core::path::path;
-use tiebeamd_front::seam::ClientCertificate;
+use tiebeamd_front::service::ClientCertificate;
 
 /// The users of the State on a board.
 pub struct StateUsers {
-    board: Arc<Board>,
+    applied: Arc<AppliedState>,
     cluster: Arc<Cluster>,
     cluster_id: String,
 }
 
 impl StateUsers {
     /// The users on this board, of the cluster with this id.
-    pub fn new(board: Arc<Board>, cluster: Arc<Cluster>, cluster_id: String) -> StateUsers {
-        StateUsers { board, cluster, cluster_id }
+    pub fn new(
+        applied: Arc<AppliedState>,
+        cluster: Arc<Cluster>,
+        cluster_id: String,
+    ) -> StateUsers {
+        StateUsers { applied, cluster, cluster_id }
     }
 }
 
@@ -53,11 +57,11 @@ fn account(state: &State, name: &str) -> Option<Account> {
 
 impl Users for StateUsers {
     fn account(&self, name: &str) -> Option<Account> {
-        account(&self.board.state(), name)
+        account(&self.applied.state(), name)
     }
 
     fn by_userid(&self, userid: u32) -> Option<Account> {
-        let state = self.board.state();
+        let state = self.applied.state();
         let users = state.config.get(&path(&["users"]))?;
         let names = users.as_map()?.iter().map(|(name, _)| name.to_string());
         names
@@ -67,11 +71,12 @@ impl Users for StateUsers {
 
     fn named_by(&self, certificate: &ClientCertificate) -> Option<String> {
         // A connection may be older than the setting.
-        takes_certificates(&self.board.state()).then(|| named_by(certificate, &self.cluster_id))?
+        takes_certificates(&self.applied.state())
+            .then(|| named_by(certificate, &self.cluster_id))?
     }
 
     fn token_revoked(&self, id: &str) -> bool {
-        crate::auth::token::is_ended(&self.board.state(), id)
+        crate::auth::token::is_ended(&self.applied.state(), id)
     }
 
     fn now(&self) -> Now {
@@ -79,11 +84,11 @@ impl Users for StateUsers {
     }
 
     fn feature_level(&self) -> u32 {
-        self.board.state().feature_level
+        self.applied.state().feature_level
     }
 
     fn applied(&self) -> Option<u64> {
-        let state = self.board.state();
+        let state = self.applied.state();
         (state.feature_level >= level::RECORDED).then_some(state.applied)
     }
 }

@@ -10,10 +10,10 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::proposal::{Body, Expire, Intent};
-use tiebeam_executor::command::{self, Ask, Presence};
+use tiebeam_executor::command::{self, CommandAction, Presence};
 use tiebeam_executor::expiry;
-use tiebeam_executor::run::is_to_stop;
-use tiebeam_jobs::{CommandWish, JobError};
+use tiebeam_executor::run::should_stop;
+use tiebeam_jobs::{CommandRequest, JobError};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::report;
@@ -27,47 +27,50 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 pub async fn run(
     engine: &Arc<Engine>,
     LiveJob { sequence, mut given_up, .. }: LiveJob,
-    wish: CommandWish,
+    request: CommandRequest,
 ) -> Result<CommandRecord, JobError> {
-    let plain = serde_json::to_value(&wish).map_err(|error| failed("write a command", &error))?;
+    let plain =
+        serde_json::to_value(&request).map_err(|error| failed("write a command", &error))?;
     let plain = zeroize::Zeroizing::new(canonical::to_vec(&plain));
     // Of the plain text, `stdin` and `env` with it: nobody is to guess them from State.
     let digest = engine.keys.cluster.digest(&plain);
-    let (command, begun) = ((sequence, wish.key.as_str()), Instant::now());
+    let (command, begun) = ((sequence, request.key.as_str()), Instant::now());
     loop {
         let is_given_up = *given_up.borrow_and_update();
-        let (state, node) = (engine.board.state(), presence(engine, sequence, &wish, begun));
+        let (state, node) = (engine.applied.state(), presence(engine, sequence, &request, begun));
         if let Some(due_us) = expiry::due_us(&state, command) {
             expire_at(engine, command, due_us).await?;
             continue;
         }
-        match command::ask(&state, command, &digest, is_given_up, node) {
-            Ask::Ended(record) => return Ok(*record),
-            Ask::Refused(refusal) => return Err(refusal.into()),
+        match command::next_action(&state, command, &digest, is_given_up, node) {
+            CommandAction::Ended(record) => return Ok(*record),
+            CommandAction::Refused(refusal) => return Err(refusal.into()),
             // The end wakes us; a State that was replaced meanwhile is looked at again.
-            Ask::Await => tokio::select! {
-                _ = engine.board.command_end(sequence, &wish.key) => {}
+            CommandAction::Await => tokio::select! {
+                _ = engine.applied.command_end(sequence, &request.key) => {}
                 Ok(()) = given_up.changed() => {}
-                () = stays_away(engine, sequence, &wish, begun) => {}
+                () = stays_away(engine, sequence, &request, begun) => {}
             },
-            Ask::AwaitNode => tokio::time::sleep(LOOK_AGAIN).await,
-            Ask::GiveUpNode(key) => {
+            CommandAction::AwaitNode => tokio::time::sleep(LOOK_AGAIN).await,
+            CommandAction::GiveUpNode(key) => {
                 record(engine, sequence, key, Value::Null).await?;
             }
-            Ask::Intend if wish.act.is_some() && !expiry::has_room(&state, wish.node) => {
+            CommandAction::Intend
+                if request.act.is_some() && !expiry::has_capacity(&state, request.node) =>
+            {
                 tokio::time::sleep(LOOK_AGAIN).await;
             }
-            Ask::Intend => {
+            CommandAction::Intend => {
                 let sealed = engine.keys.cluster.seal(&plain);
                 let intent = Intent {
                     job: sequence,
-                    key: wish.key.clone(),
-                    node: wish.node,
+                    key: request.key.clone(),
+                    node: request.node,
                     digest: digest.clone(),
                     spec: sealed.map_err(|error| failed("seal a command", &error))?,
-                    deadline_us: wish.timeout_s.saturating_mul(1_000_000),
+                    deadline_us: request.timeout_s.saturating_mul(1_000_000),
                     time: engine.proposer.wall(),
-                    terms: wish.terms,
+                    terms: request.terms,
                 };
                 put(engine, sequence, Body::Intent(intent)).await?;
             }
@@ -77,7 +80,7 @@ pub async fn run(
 
 /// Ends a request as expired if that is due; else waits a moment.
 async fn expire_at(engine: &Engine, (job, key): (u64, &str), due_us: u64) -> Result<(), JobError> {
-    if engine.board.clock_us() >= due_us {
+    if engine.applied.clock_us() >= due_us {
         put(engine, job, Body::Expire(Expire { job, key: key.to_owned() })).await?;
     }
     tokio::time::sleep(LOOK_AGAIN).await;
@@ -86,18 +89,18 @@ async fn expire_at(engine: &Engine, (job, key): (u64, &str), due_us: u64) -> Res
 
 /// How the node of a command is seen, which has been asked for since `begun`. A job that is to stop
 /// waits for no node: the log says why its command does not begin any more.
-fn presence(engine: &Engine, job: u64, wish: &CommandWish, begun: Instant) -> Presence {
-    let state = engine.board.state();
-    let online =
-        !engine.cluster.is_offline(wish.node) || is_to_stop(&state, job, engine.board.clock_us());
+fn presence(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) -> Presence {
+    let state = engine.applied.state();
+    let online = !engine.cluster.is_offline(request.node)
+        || should_stop(&state, job, engine.applied.clock_us());
     let waited_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-    Presence::of(online, waited_us, wish.timeout_s.saturating_mul(1_000_000))
+    Presence::of(online, waited_us, request.timeout_s.saturating_mul(1_000_000))
 }
 
 /// Resolves when the node of a command is offline and has been waited for long enough.
-async fn stays_away(engine: &Engine, job: u64, wish: &CommandWish, begun: Instant) {
-    tokio::time::sleep_until(begun + Duration::from_secs(wish.timeout_s)).await;
-    while presence(engine, job, wish, begun) != Presence::StaysAway {
+async fn stays_away(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) {
+    tokio::time::sleep_until(begun + Duration::from_secs(request.timeout_s)).await;
+    while presence(engine, job, request, begun) != Presence::StaysAway {
         tokio::time::sleep(LOOK_AGAIN).await;
     }
 }

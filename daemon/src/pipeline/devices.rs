@@ -2,13 +2,15 @@
 //! and that member's own settings decide which programs run.
 
 use super::waits::wait_for_key;
-use crate::cluster::ask;
+use crate::cluster::rpc;
 use crate::engine::{Engine, probe};
 use std::time::Duration;
-use tiebeam_devices::act::{Act, Step, Update};
-use tiebeam_devices::cell::Fault;
-use tiebeam_devices::order::{Grant, Logins, Request, Survey, Surveyed};
-use tiebeam_devices::program::{Place, Program};
+use tiebeam_devices::act::{Act, DeviceRequest, Update};
+use tiebeam_devices::cell::CheckFailureKind;
+use tiebeam_devices::probe_protocol::{
+    DeviceCredentials, Grant, ProbeRequest, Survey, SurveyResult,
+};
+use tiebeam_devices::program::{Program, RunOn};
 use tiebeam_proto::report;
 use tiebeamd_host::CommandSpec;
 use zeroize::Zeroizing;
@@ -17,16 +19,18 @@ use zeroize::Zeroizing;
 ///
 /// # Errors
 /// The member could not look.
-pub async fn survey(engine: &Engine, node: u32, survey: Survey) -> Surveyed {
+pub async fn survey(engine: &Engine, node: u32, survey: Survey) -> SurveyResult {
     if node == engine.identity.node_id {
         return survey_here(engine, survey).await;
     }
-    let failed = |why: String| Fault::Failed.because(format!("node {node} could not look: {why}"));
-    let member = engine.board.state().members.get(&node).map(|member| member.raft_id);
+    let failed = |why: String| {
+        CheckFailureKind::Failed.because(format!("node {node} could not look: {why}"))
+    };
+    let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
     let member = member.ok_or_else(|| failed("it is no member".to_owned()))?;
-    let request = ask::post("/survey".to_owned(), serde_json::to_vec(&survey).unwrap_or_default());
+    let request = rpc::post("/survey".to_owned(), serde_json::to_vec(&survey).unwrap_or_default());
     let limit = Duration::from_secs(survey.timeout_s) + probe::MARGIN;
-    let answer = engine.cluster.ask(member, request, limit).await;
+    let answer = engine.cluster.request_peer(member, request, limit).await;
     let answer = answer.map_err(|error| failed(report::chain(&error)))?;
     serde_json::from_slice(&answer).map_err(|error| failed(error.to_string()))?
 }
@@ -35,15 +39,15 @@ pub async fn survey(engine: &Engine, node: u32, survey: Survey) -> Surveyed {
 ///
 /// # Errors
 /// The probe could not look.
-pub async fn survey_here(engine: &Engine, mut survey: Survey) -> Surveyed {
+pub async fn survey_here(engine: &Engine, mut survey: Survey) -> SurveyResult {
     open(engine, &mut survey.logins).await;
     let grants = survey.programs.iter().map(|(name, one)| (name.clone(), grant(engine, one)));
     let grants = grants.collect();
-    engine.probe.ask(Request { number: 0, survey, grants }).await
+    engine.probe.request(ProbeRequest { number: 0, survey, grants }).await
 }
 
 /// A secret that cannot be opened becomes empty, and only the cells that need it say so.
-pub(super) async fn open(engine: &Engine, logins: &mut Logins) {
+pub(super) async fn open(engine: &Engine, logins: &mut DeviceCredentials) {
     for login in logins.values_mut() {
         wait_for_key(&engine.keys.cluster, &login.secret).await;
         let opened = engine.keys.cluster.open(&login.secret).ok();
@@ -54,8 +58,8 @@ pub(super) async fn open(engine: &Engine, logins: &mut Logins) {
 
 fn grant(engine: &Engine, program: &Program) -> Result<Grant, String> {
     let granted = match program.on {
-        Place::Member => engine.host.policy().allowance(&program.argv),
-        Place::Device => engine.host.policy().check_enabled().and(Ok(Default::default())),
+        RunOn::Member => engine.host.policy().allowance(&program.argv),
+        RunOn::Device => engine.host.policy().check_enabled().and(Ok(Default::default())),
     };
     let node = engine.identity.node_id;
     let (program, account) = granted.map_err(|error| format!("node {node}: {}", error.chain()))?;
@@ -65,12 +69,12 @@ fn grant(engine: &Engine, program: &Program) -> Result<Grant, String> {
 /// Makes a command of an act: this program as a probe, with the order on its input.
 pub async fn as_command(engine: &Engine, mut act: Act, spec: &mut CommandSpec) {
     open(engine, &mut act.logins).await;
-    if let Step::Program { program, .. } = &act.to {
+    if let DeviceRequest::Program { program, .. } = &act.to {
         act.grant = Some(grant(engine, program));
     }
-    if let Step::Update(Update::Upload(upload)) = &mut act.to {
-        let (depot, digest) = (engine.depot.clone(), upload.file.sha256.clone());
-        let checked = tokio::task::spawn_blocking(move || depot.whole_copy(&digest)).await;
+    if let DeviceRequest::Update(Update::Upload(upload)) = &mut act.to {
+        let (image_store, digest) = (engine.image_store.clone(), upload.file.sha256.clone());
+        let checked = tokio::task::spawn_blocking(move || image_store.verified_path(&digest)).await;
         upload.copy = checked.ok().flatten();
     }
     let program = engine.host.own_program().to_string_lossy();

@@ -33,7 +33,7 @@ pub async fn once(
     });
     let mut plan = run.into_plan(result, dry_run);
     if let Some(shown) = &mut plan.dry_run {
-        let locks = (job.declaration.locks)(&engine.board.state(), params);
+        let locks = (job.declaration.locks)(&engine.applied.state(), params);
         let locks: Vec<String> = locks.iter().map(ToString::to_string).collect();
         shown["locks"] = serde_json::json!(locks);
     }

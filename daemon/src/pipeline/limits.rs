@@ -2,7 +2,7 @@
 //! State and the history. They refuse new calls only, so apply does not know them.
 
 use crate::engine::Engine;
-use tiebeam_core::start::DEFERRED_MAX;
+use tiebeam_core::deferred::DEFERRED_MAX;
 use tiebeam_core::{Job, State};
 use tiebeam_executor::submit::Admitted;
 use tiebeam_proto::json::weight_of_members;

@@ -5,21 +5,20 @@
 //! acts to a probe.
 
 pub mod agent;
+mod base_revision;
+pub(crate) mod child_job;
 mod command;
-pub mod conductor;
 pub mod devices;
-pub mod errand;
 pub mod execute;
-pub mod expiry;
+pub mod image_requests;
 pub mod limits;
-pub mod live;
-pub mod owed;
-mod part;
-mod preview;
+pub mod live_output;
+mod proposal_outcome;
 mod recorded;
+pub mod request_deadline;
 pub mod restart;
 pub mod result;
+pub mod scheduler;
 pub mod submit;
-mod told;
 mod waits;
 pub mod world;

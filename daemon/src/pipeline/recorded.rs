@@ -1,11 +1,11 @@
 //! What a job's function puts into the log while it runs: values for every later run, intents.
 
-use super::told::told;
+use super::proposal_outcome::proposal_outcome;
 use crate::engine::Engine;
 use serde_json::Value;
 use std::time::Duration;
-use tiebeam_core::proposal::{Body, Recorded};
-use tiebeam_executor::command::{self, Intended};
+use tiebeam_core::proposal::{Body, RecordedValue};
+use tiebeam_executor::command::{self, IntentOutcome};
 use tiebeam_jobs::JobError;
 
 /// Records a value for every later run of a live job; what was recorded first is what counts.
@@ -19,10 +19,10 @@ pub async fn record(
     value: Value,
 ) -> Result<Value, JobError> {
     loop {
-        if let Some(known) = command::recorded(&engine.board.state(), job, &key) {
+        if let Some(known) = command::recorded(&engine.applied.state(), job, &key) {
             return Ok(known);
         }
-        let recorded = Recorded { job, key: key.clone(), value: value.clone() };
+        let recorded = RecordedValue { job, key: key.clone(), value: value.clone() };
         put(engine, job, Body::Recorded(recorded)).await?;
     }
 }
@@ -33,10 +33,10 @@ pub async fn record(
 /// As [`record`].
 pub async fn put(engine: &Engine, job: u64, body: Body) -> Result<(), JobError> {
     let answer = engine.proposer.propose(body).await;
-    let office = engine.role.borrow().office();
-    match command::intended(&engine.board.state(), job, told(&answer), office) {
-        Intended::AskIn(us) => tokio::time::sleep(Duration::from_micros(us)).await,
-        Intended::Refused(refusal) => return Err(refusal.into()),
+    let leadership = engine.role.borrow().leadership();
+    match command::intended(&engine.applied.state(), job, proposal_outcome(&answer), leadership) {
+        IntentOutcome::AskIn(us) => tokio::time::sleep(Duration::from_micros(us)).await,
+        IntentOutcome::Refused(refusal) => return Err(refusal.into()),
     }
     Ok(())
 }

@@ -1,25 +1,27 @@
 //! `node_restart`'s question to a member: which run of the daemon this is, and perhaps to end it.
 
-use crate::cluster::ask::{self, ANSWER_WAIT};
+use crate::cluster::rpc::{self, ANSWER_WAIT};
 use crate::engine::Engine;
-use crate::home::restart;
-use tiebeam_jobs::world::Life;
+use crate::local::restart;
+use tiebeam_jobs::world::DaemonInstance;
 
 /// Asks a member; `None` without an answer.
-pub async fn ask(engine: &Engine, node: u32, ending: String) -> Option<Life> {
+pub async fn request(engine: &Engine, node: u32, ending: String) -> Option<DaemonInstance> {
     if node == engine.identity.node_id {
-        return Some(here(engine, &ending));
+        return Some(handle_locally(engine, &ending));
     }
-    let member = engine.board.state().members.get(&node)?.raft_id;
-    let answer =
-        engine.cluster.ask(member, ask::post("/life".to_owned(), ending), ANSWER_WAIT).await;
+    let member = engine.applied.state().members.get(&node)?.raft_id;
+    let answer = engine
+        .cluster
+        .request_peer(member, rpc::post("/life".to_owned(), ending), ANSWER_WAIT)
+        .await;
     serde_json::from_slice(&answer.ok()?).ok()
 }
 
 /// The answer of this member.
-pub fn here(engine: &Engine, ending: &str) -> Life {
+pub fn handle_locally(engine: &Engine, ending: &str) -> DaemonInstance {
     restart::begin(ending);
-    Life {
+    DaemonInstance {
         run: restart::run_id().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_supervised: restart::is_supervised(),

@@ -6,7 +6,7 @@ use crate::engine::records::Unreadable;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::account::Viewer;
-use tiebeam_core::proposal::Derived;
+use tiebeam_core::proposal::DerivedSecretRef;
 use tiebeam_core::{State, job};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
@@ -51,9 +51,9 @@ pub fn object(engine: &Engine, user: &str, record: &JobRecord, ended: bool) -> R
 
 /// Derives the secrets of a result again for the user whose job it was.
 fn fill_in_secrets(engine: &Engine, user: &str, record: &JobRecord, result: &mut ResultObject) {
-    let state = engine.board.state();
+    let state = engine.applied.state();
     let Some(Value::Object(output)) = &mut result.result_output else { return };
-    let secrets = shown_still(&state, &record.job, engine.board.clock_us());
+    let secrets = shown_still(&state, &record.job, engine.applied.clock_us());
     if secrets.is_empty() || !engine.viewer(user).owns(&record.user, &record.job) {
         return;
     }
@@ -71,7 +71,7 @@ fn fill_in_secrets(engine: &Engine, user: &str, record: &JobRecord, result: &mut
 
 /// The secrets that the result of this job shows at this cluster time. State's own clock stands
 /// while nothing is entered, and would show them for as long.
-fn shown_still<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [Derived] {
+fn shown_still<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [DerivedSecretRef] {
     let derived = job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
     let derived = derived.filter(|(until, _)| clock_us <= *until);
     derived.map_or(&[][..], |(_, secrets)| secrets.as_slice())
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn a_secret_is_shown_no_longer_because_the_cluster_is_idle() {
-        let secret = Derived {
+        let secret = DerivedSecretRef {
             field: "token".into(),
             purpose: "join".into(),
             subject: "12".into(),

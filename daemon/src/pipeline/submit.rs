@@ -13,18 +13,20 @@ use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::admit::Kwargs;
-use tiebeam_core::declaration::{Declaration, Params, Principal, Way};
+use tiebeam_core::declaration::{Declaration, ExecutionMode, Params, Principal};
 use tiebeam_core::proposal::{Body, Submission};
-use tiebeam_executor::faults::Sound;
+use tiebeam_executor::fault_injection::NoFaults;
 pub use tiebeam_executor::submit::Started;
-use tiebeam_executor::submit::{self, Again, Answered, Attempts, Caller, Declined};
-use tiebeam_jobs::world::Bond;
+use tiebeam_executor::submit::{
+    self, AdmissionError, Attempts, CallContext, RetryDecision, SubmitOutcome,
+};
+use tiebeam_jobs::world::ChildOptions;
 use tiebeam_jobs::{Job, reserved};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::report;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
-use tiebeamd_front::seam::{Call, Source};
+use tiebeamd_front::service::{Call, Source};
 
 /// A call that passed its checks, and the job that it is for.
 struct Admitted {
@@ -34,7 +36,7 @@ struct Admitted {
 
 /// The job of this name at the cluster's feature level, or the error that there is none.
 pub fn find_job(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
-    tiebeam_jobs::find_at(name, engine.board.state().feature_level).ok_or_else(|| {
+    tiebeam_jobs::find_at(name, engine.applied.state().feature_level).ok_or_else(|| {
         if reserved::is_reserved(name) {
             return reserved::refusal(name);
         }
@@ -75,25 +77,29 @@ pub async fn start_job(
     job: &'static Job,
     kwargs: Kwargs,
 ) -> Result<Started, RpcError> {
-    start_admitted(engine, admit(engine, &Asker::of(call)?, job, kwargs)?).await
+    start_admitted(engine, admit(engine, &Submitter::of(call)?, job, kwargs)?).await
 }
 
-/// Starts a part of a job (see [`tiebeam_jobs::world::Part`]) for the job's user.
+/// Starts a part of a job (see [`tiebeam_jobs::world::ChildJob`]) for the job's user.
 ///
 /// # Errors
 /// As [`start`].
-pub async fn start_part(
+pub async fn start_child(
     engine: &Arc<Engine>,
     whole: &JobRecord,
     job: &'static Job,
     kwargs: Kwargs,
-    bond: &Bond,
+    child_options: &ChildOptions,
 ) -> Result<Started, RpcError> {
     let source = format!("job {}", whole.job);
     let (protocol, peer) = ("internal".to_owned(), whole.request.peer.clone());
     let facts = RequestFacts { protocol, peer, ..RequestFacts::default() };
-    let asker =
-        Asker { user: whole.user.to_string(), source, facts: Arc::new(facts), bond: bond.clone() };
+    let asker = Submitter {
+        user: whole.user.to_string(),
+        source,
+        facts: Arc::new(facts),
+        child_options: child_options.clone(),
+    };
     start_admitted(engine, admit(engine, &asker, job, kwargs)?).await
 }
 
@@ -101,7 +107,7 @@ pub async fn start_part(
 ///
 /// # Errors
 /// As for a call.
-pub async fn start_owed(
+pub async fn start_as_root(
     engine: &Arc<Engine>,
     name: &str,
     params: Params,
@@ -109,18 +115,18 @@ pub async fn start_owed(
 ) -> Result<Started, RpcError> {
     let facts =
         Arc::new(RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() });
-    let asker = Asker {
+    let asker = Submitter {
         user: "root".to_owned(),
         source: "master".to_owned(),
         facts,
-        bond: Bond::default(),
+        child_options: ChildOptions::default(),
     };
     let kwargs = Kwargs { params, reason: Some(reason.to_owned()), ..Kwargs::default() };
     start_admitted(engine, admit(engine, &asker, find_job(engine, name)?, kwargs)?).await
 }
 
 async fn start_admitted(engine: &Arc<Engine>, admitted: Admitted) -> Result<Started, RpcError> {
-    let state = engine.board.state();
+    let state = engine.applied.state();
     if let Some(id) = admitted.call.made_before(&state) {
         if !engine.viewer(&admitted.call.user).owns(&admitted.call.user, &id) {
             let text = "a deleted user of your name has used this `request_id`";
@@ -151,13 +157,13 @@ pub async fn volatile(
     kwargs: Kwargs,
 ) -> Result<tiebeam_proto::ResultObject, RpcError> {
     let job = find_job(engine, name)?;
-    let admitted = admit(engine, &Asker::of(call)?, job, kwargs)?;
-    if job.declaration.way == Way::Long {
+    let admitted = admit(engine, &Submitter::of(call)?, job, kwargs)?;
+    if job.declaration.way == ExecutionMode::Long {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "this job always leaves a record")
             .field("volatile"));
     }
     let state = engine.confirmed_state().await.map_err(|error| error.to_rpc(true))?;
-    if !engine.role.borrow().office().is_master(&state) {
+    if !engine.role.borrow().leadership().is_master(&state) {
         // Another master may have made changes that are in here and that it does not show yet: who
         // has seen them here must not miss them there.
         return Err(ProposeError::NotMaster.to_rpc(true));
@@ -176,22 +182,22 @@ pub async fn volatile(
 }
 
 /// Who asks for a job, and from where.
-struct Asker {
+struct Submitter {
     user: String,
     source: String,
     facts: Arc<RequestFacts>,
-    bond: Bond,
+    child_options: ChildOptions,
 }
 
-impl Asker {
-    fn of(call: &Call) -> Result<Asker, RpcError> {
+impl Submitter {
+    fn of(call: &Call) -> Result<Submitter, RpcError> {
         let caller = call.caller.as_ref().map(|caller| caller.user.clone());
         let user = caller.ok_or_else(|| RpcError::new(ErrorCode::Forbidden, "log in first"))?;
-        Ok(Asker {
+        Ok(Submitter {
             user,
             source: source_text(call.source),
             facts: call.facts.clone(),
-            bond: Bond::default(),
+            child_options: ChildOptions::default(),
         })
     }
 }
@@ -202,7 +208,7 @@ fn principal<'a>(engine: &Engine, user: &'a str) -> Principal<'a> {
 
 fn admit(
     engine: &Arc<Engine>,
-    asker: &Asker,
+    asker: &Submitter,
     job: &'static Job,
     kwargs: Kwargs,
 ) -> Result<Admitted, RpcError> {
@@ -212,27 +218,27 @@ fn admit(
     let nonce = engine.keys.cluster.fresh_nonce();
     let nonce = nonce.map_err(|error| internal("make a nonce", &error))?;
     let (request, submitted) = (asker.facts.clone(), engine.proposer.wall());
-    let caller = Caller { user: user.clone(), request, nonce, submitted };
-    let state = engine.board.state();
+    let caller = CallContext { user: user.clone(), request, nonce, submitted };
+    let state = engine.applied.state();
     let digest = |call: &Value| {
         engine.keys.cluster.digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))
     };
     let needs = |declaration: &Declaration, params: &Params| {
         let mut needs =
             tiebeam_jobs::needs_of(&state, principal(engine, &user), declaration, params);
-        let Bond { permits, paid, .. } = &asker.bond;
+        let ChildOptions { permits, paid, .. } = &asker.child_options;
         if !permits.is_empty() || paid.is_some() {
             let scope = needs.scope.get_or_insert_default();
             (scope.permits, scope.paid) = (permits.clone(), *paid);
         }
         needs
     };
-    let others = (needs, digest, Sound);
+    let others = (needs, digest, NoFaults);
     let checked = submit::admit(&state, declaration, caller, kwargs, others);
     match checked {
         Ok(call) => Ok(Admitted { job, call }),
-        Err(Declined::Malformed(error)) => Err(error),
-        Err(Declined::Denied(why)) => {
+        Err(AdmissionError::Malformed(error)) => Err(error),
+        Err(AdmissionError::Denied(why)) => {
             engine.auth.note_denied(&user, &asker.source, declaration.name);
             Err(RpcError::new(ErrorCode::Forbidden, why).hint("right_check tells who may"))
         }
@@ -270,8 +276,8 @@ fn internal(what: &str, error: &dyn std::error::Error) -> RpcError {
 }
 
 async fn run(engine: &Arc<Engine>, admitted: Admitted) -> Result<Started, RpcError> {
-    let state = engine.board.state();
-    match engine.flight.reserve(&state, &admitted.call) {
+    let state = engine.applied.state();
+    match engine.inflight_locks.reserve(&state, &admitted.call) {
         Some(_reserved) => one_entry(engine, &admitted, state).await,
         None => Box::pin(queue(engine, &admitted.call, &state)).await,
     }
@@ -283,11 +289,11 @@ async fn queue(
     call: &submit::Admitted,
     state: &State,
 ) -> Result<Started, RpcError> {
-    super::preview::check(
+    super::base_revision::check(
         engine,
         call,
         state,
-        call.declaration.way == Way::Once || state.has_conflict(&call.locks),
+        call.declaration.way == ExecutionMode::Once || state.has_conflict(&call.locks),
     )?;
     limits::check_waiting_bytes(state, call)?;
     let inputs = sealed_inputs(engine, &call.params)?;
@@ -307,7 +313,7 @@ async fn one_entry(
     let Admitted { job, call } = admitted;
     let mut attempts = Attempts::default();
     loop {
-        super::preview::check(engine, call, &state, false)?;
+        super::base_revision::check(engine, call, &state, false)?;
         let scheduled = engine.proposer.wall();
         let plan = match attempts.conflict(state.revision) {
             Some(ended) => ended,
@@ -322,10 +328,10 @@ async fn one_entry(
         if let Some(started) = propose_call(engine, call, Body::RunOnce(Box::new(entry))).await? {
             return Ok(started);
         }
-        state = engine.board.state();
+        state = engine.applied.state();
         match attempts.stale(&state, &call.locks) {
-            Again::Queue => return Box::pin(queue(engine, call, &state)).await,
-            Again::Plan => engine.metrics.replans.inc(),
+            RetryDecision::Queue => return Box::pin(queue(engine, call, &state)).await,
+            RetryDecision::Plan => engine.metrics.replans.inc(),
         };
     }
 }
@@ -341,9 +347,9 @@ async fn propose_call(
     let answer = engine.proposer.propose(body).await;
     let answer = answer.map_err(|error| with_key(error.to_rpc(key.is_some())))?;
     match submit::answered(answer) {
-        Answered::Started(started) => Ok(Some(started)),
-        Answered::Stale => Ok(None),
-        Answered::Refused(error) => Err(with_key(error)),
+        SubmitOutcome::Started(started) => Ok(Some(started)),
+        SubmitOutcome::Stale => Ok(None),
+        SubmitOutcome::Refused(error) => Err(with_key(error)),
     }
 }
 

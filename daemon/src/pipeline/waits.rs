@@ -1,7 +1,7 @@
 //! What a job of this master, or a command of this node, waits for.
 
 use crate::engine::Engine;
-use crate::home::keys::{ClusterKeys, KeyError};
+use crate::local::keys::{ClusterKeys, KeyError};
 use std::time::Duration;
 use tiebeam_executor::run;
 
@@ -21,10 +21,10 @@ pub async fn wait_for_key(keys: &ClusterKeys, sealed: &str) {
 
 /// Resolves when what a job has begun is to be stopped.
 pub async fn asked_to_stop(engine: &Engine, sequence: u64) {
-    let mut due = engine.board.follow_running();
+    let mut due = engine.applied.follow_running();
     loop {
-        let (state, clock_us) = (engine.board.state(), engine.board.clock_us());
-        if run::is_to_stop(&state, sequence, clock_us) {
+        let (state, clock_us) = (engine.applied.state(), engine.applied.clock_us());
+        if run::should_stop(&state, sequence, clock_us) {
             return;
         }
         let deadline_us = state.jobs.get(&sequence).map_or(0, |job| job.deadline_us);

@@ -1,16 +1,16 @@
 //! The outside as job functions see it: the daemon's side of [`tiebeam_jobs::World`].
 
+use super::child_job;
 use super::command::{self, failed};
-use super::part;
 use super::recorded::{put, record};
+use crate::background::certificates::serving;
+use crate::background::health;
 use crate::cluster::voters;
 use crate::engine::Engine;
-use crate::engine::{past, records};
-use crate::home::secret::Secret;
+use crate::engine::{history_scan, records};
+use crate::local::secret::Secret;
 use crate::pipeline::waits::asked_to_stop;
-use crate::state::progress::Word;
-use crate::upkeep::certificates::serving;
-use crate::upkeep::health;
+use crate::state::progress::ProgressUpdate;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -22,15 +22,15 @@ use tiebeam_core::expiry::Now;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::proposal::{Acquire, Body};
 use tiebeam_core::{Path, State, Tree, diff};
-use tiebeam_devices::cell::Fault;
-use tiebeam_devices::firmware::depot::Errand;
-use tiebeam_devices::order::{Survey, Surveyed};
+use tiebeam_devices::cell::CheckFailureKind;
+use tiebeam_devices::firmware::image_requests::ImageRequest;
+use tiebeam_devices::probe_protocol::{Survey, SurveyResult};
 use tiebeam_executor::command::{recorded, unasked};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::reader::Reading;
 use tiebeam_jobs::world::{
-    CertificateOffer, CheckedCertificate, CommandWish, DebugFound, DebugWish, DerivedSecret, Life,
-    Part, SealedSecret, World,
+    CertificateInput, CheckedCertificate, ChildJob, CommandRequest, DaemonInstance, DebugArchive,
+    DebugRequest, DerivedSecret, SealedSecret, World,
 };
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -131,11 +131,11 @@ impl World for JobWorld {
     }
 
     fn clock_off_us(&self) -> Option<i64> {
-        self.engine.cluster.clocks.own_off_us(&self.engine.board.state())
+        self.engine.cluster.clocks.own_off_us(&self.engine.applied.state())
     }
 
     fn clock_error_us(&self) -> i64 {
-        self.engine.cluster.clocks.error_us(&self.engine.board.state())
+        self.engine.cluster.clocks.error_us(&self.engine.applied.state())
     }
 
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
@@ -165,7 +165,7 @@ impl World for JobWorld {
         let keys = &self.engine.keys.cluster;
         let nonce = self.facts.nonce.clone();
         let secret = keys.derive(purpose, subject, &nonce);
-        let hash = secret.map(|secret| crate::home::keys::one_time_hash(secret.expose()));
+        let hash = secret.map(|secret| crate::local::keys::one_time_hash(secret.expose()));
         DerivedSecret { hash: hash.unwrap_or_default(), nonce }
     }
 
@@ -193,7 +193,8 @@ impl World for JobWorld {
         let engine = self.engine.clone();
         let off_us = self.clock_error_us();
         Box::pin(async move {
-            let read = in_turn(&SCANS, move || reading(&past::Reader::new(&engine, off_us))).await;
+            let read =
+                in_turn(&SCANS, move || reading(&history_scan::Reader::new(&engine, off_us))).await;
             read.unwrap_or_else(|_| Err(JobError::failed("the search was stopped")))
         })
     }
@@ -203,12 +204,13 @@ impl World for JobWorld {
         Ok(found.map(|(record, _)| Seen::read(&canonical::of_sorted(&*record))))
     }
 
-    fn worked_before(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
-        past::worked_before(&self.engine, job).map_err(|error| failed("read the history", &error))
+    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
+        history_scan::worked_before(&self.engine, job)
+            .map_err(|error| failed("read the history", &error))
     }
 
     fn tree_at(&self, revision: u64) -> Result<Tree, JobError> {
-        let state = self.engine.board.state();
+        let state = self.engine.applied.state();
         let unknown = || {
             let newest = state.revision;
             let text = format!(
@@ -251,10 +253,10 @@ impl World for JobWorld {
         self.engine.cluster.node_state(node)
     }
 
-    fn is_heard_since(&self, node: u32, since_us: u64) -> bool {
+    fn seen_since(&self, node: u32, since_us: u64) -> bool {
         let passed = Duration::from_micros(self.clock_us().saturating_sub(since_us));
-        let raft_id = self.newest().members.get(&node).map(|member| member.raft_id);
-        let ago = raft_id.and_then(|raft_id| self.engine.cluster.heard_within(raft_id));
+        let raft_id = self.latest_state().members.get(&node).map(|member| member.raft_id);
+        let ago = raft_id.and_then(|raft_id| self.engine.cluster.since_last_contact(raft_id));
         node == self.engine.identity.node_id || ago.is_some_and(|ago| ago < passed)
     }
 
@@ -275,7 +277,7 @@ impl World for JobWorld {
                 return tokio::time::timeout(limit, wait).await.is_ok();
             }
             let told = || {
-                let state = engine.board.state();
+                let state = engine.applied.state();
                 let member = state.members.get(&node)?.raft_id;
                 engine.cluster.report_of(member).map(|report| report.published)
             };
@@ -290,7 +292,7 @@ impl World for JobWorld {
         Box::pin(async move { wait.await.unwrap_or(false) })
     }
 
-    fn check_certificate(&self, offer: &CertificateOffer) -> Result<CheckedCertificate, JobError> {
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
         serving::check(&self.engine, offer)
     }
 
@@ -306,17 +308,20 @@ impl World for JobWorld {
         })
     }
 
-    fn command(&self, wish: CommandWish) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+    fn command(
+        &self,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         let (engine, live) = (self.engine.clone(), self.acting());
-        Box::pin(async move { command::run(&engine, live?, wish).await })
+        Box::pin(async move { command::run(&engine, live?, request).await })
     }
 
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
-        self.engine.board.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
+        self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
     }
 
     fn clock_us(&self) -> u64 {
-        self.engine.board.clock_us()
+        self.engine.applied.clock_us()
     }
 
     fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {
@@ -327,7 +332,7 @@ impl World for JobWorld {
         })
     }
 
-    fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, Surveyed> {
+    fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, SurveyResult> {
         let (engine, is_live) = (self.engine.clone(), self.facts.live.is_some());
         let look = self.unless_stopped(async move {
             tokio::select! {
@@ -336,26 +341,36 @@ impl World for JobWorld {
                 () = engine.stop.cancelled(), if !is_live => None,
             }
         });
-        let stopped = || Err(Fault::Late.because("the look was stopped"));
+        let stopped = || Err(CheckFailureKind::Late.because("the look was stopped"));
         Box::pin(async move { look.await.flatten().unwrap_or_else(stopped) })
     }
 
-    fn errand(&self, node: u32, errand: Errand) -> BoxFuture<'static, Result<Value, String>> {
+    fn image_request(
+        &self,
+        node: u32,
+        request: ImageRequest,
+    ) -> BoxFuture<'static, Result<Value, String>> {
         let engine = self.engine.clone();
         let done =
-            self.unless_stopped(async move { super::errand::run(&engine, node, errand).await });
+            self.unless_stopped(
+                async move { super::image_requests::run(&engine, node, request).await },
+            );
         Box::pin(async move { done.await.ok_or("the job was stopped")? })
     }
 
-    fn life(&self, node: u32, ending: String) -> BoxFuture<'static, Option<Life>> {
+    fn daemon_instance(
+        &self,
+        node: u32,
+        ending: String,
+    ) -> BoxFuture<'static, Option<DaemonInstance>> {
         let engine = self.engine.clone();
-        Box::pin(async move { super::restart::ask(&engine, node, ending).await })
+        Box::pin(async move { super::restart::request(&engine, node, ending).await })
     }
 
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
         let (engine, job) =
             (self.engine.clone(), self.acting().map(|live| live.id).unwrap_or_default());
-        Box::pin(async move { crate::upkeep::feeds::test(&engine, &name, &job).await })
+        Box::pin(async move { crate::background::feeds::test(&engine, &name, &job).await })
     }
 
     fn record_of(&self, job: &str) -> Option<Arc<JobRecord>> {
@@ -366,18 +381,18 @@ impl World for JobWorld {
         Some(self.engine.metrics.progress.of(job)?.1)
     }
 
-    fn arrear(&self, kind: &str, subject: &str) -> Option<String> {
-        self.engine.arrears.of(kind).remove(subject)
+    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String> {
+        self.engine.retry_errors.of(kind).remove(subject)
     }
 
-    fn unasked(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         let live = self.facts.live.as_ref()?;
-        unasked(&self.engine.board.state(), live.sequence, asked)
+        unasked(&self.engine.applied.state(), live.sequence, asked)
     }
 
     fn recorded(&self, key: &str) -> Option<Value> {
         let live = self.facts.live.as_ref()?;
-        recorded(&self.engine.board.state(), live.sequence, key)
+        recorded(&self.engine.applied.state(), live.sequence, key)
     }
 
     fn record(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
@@ -390,9 +405,9 @@ impl World for JobWorld {
         })
     }
 
-    fn part(&self, part: Part) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+    fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
         let (engine, live) = (self.engine.clone(), self.acting());
-        Box::pin(async move { part::run(&engine, live?.sequence, part).await })
+        Box::pin(async move { child_job::run(&engine, live?.sequence, part).await })
     }
 
     fn ca_fingerprint(&self) -> Result<String, JobError> {
@@ -402,15 +417,15 @@ impl World for JobWorld {
         found.ok_or_else(|| JobError::failed("the authority's certificate cannot be read"))
     }
 
-    fn newest(&self) -> Arc<State> {
-        self.engine.board.state()
+    fn latest_state(&self) -> Arc<State> {
+        self.engine.applied.state()
     }
 
     fn caught_up(&self, node: u32) -> bool {
-        voters::is_near(&self.engine.cluster, &self.engine.board.state(), node)
+        voters::is_near(&self.engine.cluster, &self.engine.applied.state(), node)
     }
 
-    fn pause(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
+    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
         let wait = self.unless_stopped(tokio::time::sleep(Duration::from_millis(milliseconds)));
         Box::pin(async move {
             wait.await;
@@ -423,23 +438,33 @@ impl World for JobWorld {
         id.map_or(self.engine.identity.node_id, |(node, _)| node)
     }
 
-    fn hand_over(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
+    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
         let (engine, to) = (self.engine.clone(), to.to_vec());
         Box::pin(async move { hand_over(&engine, &to).await })
     }
 
-    fn collect_debug(&self, wish: DebugWish) -> BoxFuture<'static, Result<DebugFound, JobError>> {
+    fn collect_debug(
+        &self,
+        request: DebugRequest,
+    ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
         let engine = self.engine.clone();
         let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
-        Box::pin(async move { crate::upkeep::health::debug::collect(&engine, &job, wish).await })
+        Box::pin(
+            async move { crate::background::health::debug::collect(&engine, &job, request).await },
+        )
     }
 
     fn progress(&self, percent: u8, text: &str) {
         let Some(LiveJob { id, .. }) = &self.facts.live else { return };
-        let state = self.engine.board.state();
+        let state = self.engine.applied.state();
         let Some(job) = state.live_job(id) else { return };
         let (job, user) = (id.clone(), job.record.user.to_string());
-        self.engine.metrics.progress.note(Word { job, user, percent, text: text.to_owned() });
+        self.engine.metrics.progress.note(ProgressUpdate {
+            job,
+            user,
+            percent,
+            text: text.to_owned(),
+        });
     }
 }
 
@@ -489,7 +514,7 @@ fn before(revision: u64, made: &JobRecord) -> u64 {
 /// # Errors
 /// Nobody takes it.
 pub async fn hand_over(engine: &Engine, to: &[u32]) -> Result<(), JobError> {
-    let state = engine.board.state();
+    let state = engine.applied.state();
     let voter = |node: &u32| state.members.get(node).filter(|m| m.voter).map(|m| m.raft_id);
     let tries: Vec<u64> = match to {
         [] => voters::successors(&engine.cluster, &state),

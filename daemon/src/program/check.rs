@@ -1,21 +1,21 @@
 //! `tiebeamd check`: verifies a stopped node's log, snapshots, history and chain, offline, and
 //! says in words what is wrong. It changes nothing.
 
-use crate::home::ca;
-use crate::home::disk::DataDisk;
-use crate::home::hygiene::{self, HygieneError};
-use crate::home::identity::{Identity, IdentityError};
-use crate::home::keys::Keys;
-use crate::program::kept::{Kept, KeptError, Replayed};
-use crate::upkeep::health::proven;
+use crate::background::health::proven;
+use crate::local::ca;
+use crate::local::disk::DataDisk;
+use crate::local::hardening::{self, HygieneError};
+use crate::local::identity::{Identity, IdentityError};
+use crate::local::keys::Keys;
+use crate::program::offline_state::{KeptError, OfflineState, Replayed};
 use std::path::Path;
 use tiebeam_core::State;
 use tiebeam_core::state::Chain;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{canonical::hex, chain};
+use tiebeam_replica::env::Disk;
 use tiebeam_replica::log::{self, FindingKind, LogError};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
-use tiebeam_replica::seams::Disk;
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
 use tiebeamd_store::history::{HistoryError, Report, verify_behind, verify_segments};
 
@@ -52,9 +52,9 @@ pub enum CheckError {
 /// The index is not kept, not known to be committed, or the folder is in use or damaged.
 pub fn digest(data: &Path, at: Option<u64>) -> Result<(), CheckError> {
     let identity = Identity::read(data).map_err(CheckError::Identity)?;
-    let _lock = hygiene::take_folder(data).map_err(CheckError::Folder)?;
+    let _lock = hardening::take_folder(data).map_err(CheckError::Folder)?;
     let own = identity.raft_id();
-    let replayed = Kept::read(data).and_then(|kept| match at {
+    let replayed = OfflineState::read(data).and_then(|kept| match at {
         Some(index) => kept.committed_at(index, own),
         None => kept.newest_committed(own),
     });
@@ -81,7 +81,7 @@ fn lines(state: &State) -> String {
 /// Something cannot be read at all.
 pub fn check(data: &Path) -> Result<bool, CheckError> {
     let identity = Identity::read(data).map_err(CheckError::Identity)?;
-    let _lock = hygiene::take_folder(data).map_err(CheckError::Folder)?;
+    let _lock = hardening::take_folder(data).map_err(CheckError::Folder)?;
     println!("node {} ({}) of cluster {}", identity.node_id, identity.name, identity.cluster_id);
     let (snapshots, newest) = check_snapshots(data)?;
     let log = check_log(data)?;
@@ -228,7 +228,7 @@ fn check_history(
     let sound = report.problem_count == 0 && (report.gaps.is_empty() || !alone);
     for (from, to) in &report.gaps {
         let word = if alone { "WRONG" } else { "gap" };
-        println!("history: {word}: {}", crate::upkeep::health::missing(*from, *to, alone));
+        println!("history: {word}: {}", crate::background::health::missing(*from, *to, alone));
     }
     if report.torn_bytes > 0 {
         println!(
@@ -276,7 +276,7 @@ fn check_ends(
     if last < mark {
         println!("log: note: it begins anew behind the snapshot at {mark}, which the master sent");
     }
-    let replayed = Kept::read(data).and_then(|kept| kept.everything());
+    let replayed = OfflineState::read(data).and_then(|kept| kept.everything());
     let replayed = replayed.map_err(CheckError::Replay)?;
     let wrong = history.and_then(|history| beyond(&replayed, history));
     if let Some(what) = &wrong {
@@ -353,10 +353,10 @@ mod tests {
     #[test]
     fn a_gap_is_no_damage_where_another_voter_can_fill_it() {
         use tiebeamd_store::history::fixture::{Folder, Maker};
-        use tiebeamd_store::history::{HistoryThread, Start};
+        use tiebeamd_store::history::{HistoryOptions, HistoryThread};
         let (folder, mut maker) = (Folder::new(), Maker::new());
         let records = maker.jobs(30);
-        let write = |start: &Start, of: std::ops::Range<usize>| {
+        let write = |start: &HistoryOptions, of: std::ops::Range<usize>| {
             let thread = HistoryThread::spawn(start).unwrap();
             of.clone().for_each(|at| thread.handle.archive(records[at].clone()).unwrap());
             thread.handle.sync_to(of.end as u64).unwrap();
@@ -366,8 +366,8 @@ mod tests {
             index: index as u64,
             hash: chain::from_text(&records[index - 1].link.this).unwrap(),
         };
-        write(&Start::at(folder.path(), None), 0..10);
-        write(&Start::behind(folder.path(), head(20)), 20..30);
+        write(&HistoryOptions::at(folder.path(), None), 0..10);
+        write(&HistoryOptions::behind(folder.path(), head(20)), 20..30);
         let chain = Chain { index: 30, head: head(30).hash, ..Chain::default() };
         let looked = |alone: bool| check_history(folder.path(), Some(chain), alone).unwrap();
         let (sound, report) = looked(false);

@@ -6,9 +6,9 @@ use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::seam::{
-    Call, Caller, Credentials, Events, LoginError, Master, MethodClass, Place, Service, Source,
-    Standing, Via,
+use tiebeamd_front::service::{
+    AuthMethod, Call, Caller, Credentials, Events, LoginError, LoginStatus, Master, MethodClass,
+    Routing, Service, Source,
 };
 
 /// The one method that is left: what was found.
@@ -49,8 +49,8 @@ impl Service for Damaged {
         self.node_id
     }
 
-    fn place(&self) -> Place {
-        Place::NoMaster
+    fn place(&self) -> Routing {
+        Routing::NoMaster
     }
 
     fn methods(&self) -> Vec<&'static str> {
@@ -87,7 +87,7 @@ impl Service for Damaged {
         let caller = match credentials {
             Credentials::Unix { uid: 0, pid } => Ok(Arc::new(Caller {
                 user: "root".to_owned(),
-                via: Via::Unix { uid: 0, pid },
+                via: AuthMethod::Unix { uid: 0, pid },
                 expires_us: None,
                 credential_revision: 0,
             })),
@@ -97,8 +97,8 @@ impl Service for Damaged {
         Box::pin(async { caller })
     }
 
-    fn standing(&self, _caller: &Caller) -> Standing {
-        Standing::Good
+    fn status(&self, _caller: &Caller) -> LoginStatus {
+        LoginStatus::Good
     }
 
     fn revoked(&self, _caller: Arc<Caller>) -> BoxFuture<'static, ()> {

@@ -7,9 +7,9 @@
 mod calls;
 mod child;
 
-use crate::home::ca;
-use crate::home::identity::{self, Identity};
-use crate::home::keys;
+use crate::local::ca;
+use crate::local::identity::{self, Identity};
+use crate::local::keys;
 use calls::{CallError, Calls};
 use child::{Running, Signals};
 use nix::sys::signal::Signal;
@@ -234,8 +234,8 @@ impl Cluster {
         // Who is new has to get its vote yet. A cluster that was there is asked nothing: its
         // password may be another one by now, or its clients need a certificate.
         if self.nodes.len() > started {
-            let wish = json!({"nids": "all", "timeout": READY_S});
-            self.exec("node_wait_ready", wish)?;
+            let request = json!({"nids": "all", "timeout": READY_S});
+            self.exec("node_wait_ready", request)?;
         }
         Ok(())
     }
@@ -275,8 +275,8 @@ impl Cluster {
 
     /// Makes another node: a token from the cluster, and `tiebeamd join` with it.
     fn join(&mut self, asked: &Dev, id: u32) -> Result<(), DevError> {
-        let wish = json!({"nid": id, "role": "voter"});
-        let made = self.exec("node_token", wish)?;
+        let request = json!({"nid": id, "role": "voter"});
+        let made = self.exec("node_token", request)?;
         let token = made["token"].as_str().unwrap_or_default();
         // It has room for a token, so nobody need read it yet.
         let (input, mut output) = std::io::pipe().map_err(io("make a pipe"))?;
@@ -295,7 +295,7 @@ impl Cluster {
     fn start(&mut self, id: u32, asked: &Dev) -> Result<(), DevError> {
         let data = self.data_of(id);
         Identity::read(&data).map_err(DevError::Identity)?;
-        let settings = crate::home::settings::Settings::load(&data, std::iter::empty(), &[]);
+        let settings = crate::local::settings::Settings::load(&data, std::iter::empty(), &[]);
         let address = match settings {
             Ok(settings) => settings.advertised(),
             Err(_) => address_of(asked, id)?.to_string(),
@@ -397,7 +397,7 @@ impl Cluster {
 }
 
 /// Pause between two looks at something.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
 mod tests {

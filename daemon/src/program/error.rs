@@ -1,11 +1,11 @@
 //! Why a node does not run.
 
-use crate::home::hygiene::{self, HygieneError};
-use crate::home::identity::IdentityError;
-use crate::home::keys::KeyError;
-use crate::home::settings::SettingsError;
+use crate::background::certificates::serving::CertificatesError;
+use crate::local::hardening::{self, HygieneError};
+use crate::local::identity::IdentityError;
+use crate::local::keys::KeyError;
+use crate::local::settings::SettingsError;
 use crate::state::start::ReplicaError;
-use crate::upkeep::certificates::serving::CertificatesError;
 use nix::unistd::{Uid, User};
 use std::error::Error;
 use std::io;
@@ -113,7 +113,7 @@ impl NodeError {
             cause.downcast_ref::<io::Error>().map(io::Error::kind)
                 == Some(io::ErrorKind::PermissionDenied)
         });
-        let Some((file, owner)) = is_denied.then(|| hygiene::foreign_file(data)).flatten() else {
+        let Some((file, owner)) = is_denied.then(|| hardening::foreign_file(data)).flatten() else {
             return self;
         };
         let owner = user_name(Uid::from_raw(owner));

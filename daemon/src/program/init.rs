@@ -1,16 +1,16 @@
 //! `tiebeamd init`: a one-node cluster in an empty data folder.
 
 use crate::auth::password::{PasswordError, Passwords};
-use crate::home::ca::{self, Authority, CaError};
-use crate::home::clock::wall_now;
-use crate::home::disk::{DataDisk, SystemRng};
-use crate::home::hygiene;
-use crate::home::identity::{self, Identity, IdentityError};
-use crate::home::keys::cluster::random;
-use crate::home::keys::{KeyError, Keys};
-use crate::home::secret::Secret;
-use crate::home::settings::{self, Settings};
-use crate::home::space::Space;
+use crate::local::ca::{self, Authority, CaError};
+use crate::local::clock::wall_now;
+use crate::local::disk::{DataDisk, SystemRng};
+use crate::local::disk_space::DiskSpace;
+use crate::local::hardening;
+use crate::local::identity::{self, Identity, IdentityError};
+use crate::local::keys::cluster::random;
+use crate::local::keys::{KeyError, Keys};
+use crate::local::secret::Secret;
+use crate::local::settings::{self, Settings};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tiebeam_core::State;
@@ -78,7 +78,7 @@ pub enum InitError {
 }
 
 /// What `init` made.
-pub struct Made {
+pub struct InitReport {
     /// A password that was made and is shown once.
     pub password: Option<Secret<String>>,
     /// The CA's certificate file.
@@ -92,7 +92,7 @@ const SOCKET_BYTES_MAX: usize = 107;
 ///
 /// # Errors
 /// See [`InitError`]; what was begun is left in the folder, which a second `init` refuses.
-pub async fn init(asked: &Init) -> Result<Made, InitError> {
+pub async fn init(asked: &Init) -> Result<InitReport, InitError> {
     check_names(asked)?;
     let (password, made) = password(asked)?;
     let passwords = Passwords::new().map_err(InitError::Password)?;
@@ -125,15 +125,15 @@ pub async fn init(asked: &Init) -> Result<Made, InitError> {
     })
     .map_err(InitError::Genesis)?;
     write_snapshot(&asked.data, &identity, &state)?;
-    let text = settings::text::file_text(&settings);
+    let text = settings::template::file_text(&settings);
     durable::write_new(&asked.data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(InitError::Write)?;
     // The room is not needed yet: if there is none, the node says so when it runs.
-    Space::new(&asked.data).measure(&settings.disk);
+    DiskSpace::new(&asked.data).measure(&settings.disk);
     // The identity comes last: a folder without one is no node.
     identity.write_once(&asked.data).map_err(InitError::Identity)?;
-    let ca_file = asked.data.join(crate::home::keys::FOLDER).join(ca::CA_CERTIFICATE);
-    Ok(Made { password: made, ca_file })
+    let ca_file = asked.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
+    Ok(InitReport { password: made, ca_file })
 }
 
 /// Checks what names a new node.
@@ -168,7 +168,7 @@ pub(crate) fn check_names(asked: &Init) -> Result<(), InitError> {
 
 /// Checks that nothing is in a folder, or that there is none.
 pub(crate) fn check_empty(data: &Path) -> Result<(), InitError> {
-    match hygiene::is_unused(data) {
+    match hardening::is_unused(data) {
         Ok(true) => Ok(()),
         Ok(false) => Err(InitError::NotEmpty(data.to_owned())),
         Err(error) => Err(InitError::Folder(data.to_owned(), error)),

@@ -5,7 +5,6 @@
 //! `kept` reads the State of a stopped node, `offline` has the words of the commands that need no
 //! daemon.
 
-pub mod assembly;
 pub mod backup;
 pub mod check;
 pub mod damaged;
@@ -13,10 +12,11 @@ pub mod dev;
 pub mod error;
 pub mod init;
 pub mod join;
-pub mod kept;
-pub mod new_node;
+pub mod node_args;
 pub mod offline;
+pub mod offline_state;
 pub mod recover;
 pub mod restore;
 pub mod run;
+pub mod startup;
 mod tasks;

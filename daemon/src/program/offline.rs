@@ -2,10 +2,10 @@
 //!
 //! It owns their arguments and their words, and nothing of what they do. `main` calls it.
 
-use crate::home::hygiene;
+use crate::local::hardening;
 use crate::program::backup::{self, Backup};
 use crate::program::check;
-use crate::program::new_node::NewNode;
+use crate::program::node_args::NewNode;
 use crate::program::recover::skip::{self, SkipEntry, Skipped};
 use crate::program::recover::{self, OnlyVoter};
 use crate::program::restore::{self, Restore};
@@ -116,7 +116,7 @@ pub fn recover(given: RecoverArguments) -> ExitCode {
 }
 
 fn only_voter(given: &RecoverArguments) -> Result<(), Error> {
-    hygiene::harden()?;
+    hardening::harden()?;
     let data = whole(&given.data)?;
     let asked = OnlyVoter { data, cluster: given.cluster.clone(), new_ca: given.new_ca };
     let outcome = recover::only_voter(&asked)?;
@@ -134,7 +134,7 @@ fn only_voter(given: &RecoverArguments) -> Result<(), Error> {
 }
 
 fn skip(given: &RecoverArguments, index: u64) -> Result<(), Error> {
-    hygiene::harden()?;
+    hardening::harden()?;
     let data = whole(&given.data)?;
     let asked = SkipEntry { data, index, cluster: given.cluster.clone() };
     match skip::skip_entry(&asked)? {
@@ -156,7 +156,7 @@ pub fn backup(given: BackupArguments) -> ExitCode {
 }
 
 fn make_backup(given: BackupArguments) -> Result<(), Error> {
-    hygiene::harden()?;
+    hardening::harden()?;
     let BackupArguments { data, to, passphrase_file } = given;
     let asked = Backup { data: whole(&data)?, to, passphrase_file };
     let made = backup::backup(&asked)?;
@@ -190,7 +190,7 @@ pub fn restore(given: RestoreArguments) -> ExitCode {
 }
 
 fn make_restored(given: RestoreArguments) -> Result<(), Error> {
-    hygiene::harden()?;
+    hardening::harden()?;
     let NewNode { data, node_id, name, listen, advertise } = given.node;
     let asked = Restore {
         from: given.from,

@@ -6,13 +6,13 @@
 //! is checked before anything is written, and the history once more when it lies in its place. As
 //! with `init`, the identity comes last: a folder without one is no node.
 
-use crate::home::ca::{self, CaError};
-use crate::home::clock::wall_now;
-use crate::home::disk::{DataDisk, SystemRng};
-use crate::home::identity::{self, Identity, IdentityError};
-use crate::home::keys::{ClusterKeys, KeyError, Keys};
-use crate::home::settings::{self, Settings};
-use crate::home::space::Space;
+use crate::local::ca::{self, CaError};
+use crate::local::clock::wall_now;
+use crate::local::disk::{DataDisk, SystemRng};
+use crate::local::disk_space::DiskSpace;
+use crate::local::identity::{self, Identity, IdentityError};
+use crate::local::keys::{ClusterKeys, KeyError, Keys};
+use crate::local::settings::{self, Settings};
 use crate::program::backup::file::{self, CheckedBackup, FileError};
 use crate::program::backup::sealed_keys::{self, OpenedKeys, SealedKeysError};
 use crate::program::init::{Init, InitError, check_empty, check_names};
@@ -31,13 +31,13 @@ use tiebeam_core::snapshot::SnapshotError as StateError;
 use tiebeam_core::tree::TreeError;
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::Archived;
-use tiebeam_replica::Mark;
+use tiebeam_replica::LogPosition;
 use tiebeam_replica::log::LogSettings;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::recovery::{self, RecoveryError};
 use tiebeam_replica::snapshot::SnapshotMeta;
 use tiebeamd_store::durable::{self, DurableError};
-use tiebeamd_store::history::{HistoryError, HistoryThread, Start, verify_segments};
+use tiebeamd_store::history::{HistoryError, HistoryOptions, HistoryThread, verify_segments};
 
 /// What `restore` was asked for.
 #[derive(Clone, Debug)]
@@ -185,19 +185,19 @@ pub fn restore(asked: &Restore) -> Result<Restored, RestoreError> {
     let from = head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
     let made = state.begin_incarnation(&new).map_err(RestoreError::Config)?;
     write_history(data, from, records.into_iter().chain(made), &state)?;
-    let mark = Mark { index: state.applied, term: state.term };
+    let mark = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { mark, membership: Membership::of_voters([identity.raft_id()]) };
     let body = tiebeam_core::snapshot::encode(&state);
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
     recovery::bootstrap(disk, LogSettings::default(), rng, meta, &body)
         .map_err(RestoreError::Replica)?;
-    let text = settings::text::file_text(&settings);
+    let text = settings::template::file_text(&settings);
     durable::write_new(&data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(RestoreError::Write)?;
     // As with `init`: if there is no room to set aside, the node says so when it runs.
-    Space::new(data).measure(&settings.disk);
+    DiskSpace::new(data).measure(&settings.disk);
     identity.write_once(data).map_err(RestoreError::Identity)?;
-    let ca_file = data.join(crate::home::keys::FOLDER).join(ca::CA_CERTIFICATE);
+    let ca_file = data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
     let CheckedBackup { manifest, digest, .. } = backup;
     Ok(Restored { manifest, digest, state, new_ca, ca_file })
 }
@@ -346,7 +346,7 @@ fn write_history(
     state: &State,
 ) -> Result<(), RestoreError> {
     let failed = RestoreError::History;
-    let thread = HistoryThread::spawn(&Start::at(data, Some(from))).map_err(failed)?;
+    let thread = HistoryThread::spawn(&HistoryOptions::at(data, Some(from))).map_err(failed)?;
     let missing = thread.opened.missing;
     let written = (|| {
         for record in records {

@@ -4,32 +4,32 @@
 //! the log, start the threads, wait until what was committed is applied, then listen. Stop: close
 //! the listeners, hand over, let every open request get its answer, sync, exit 0.
 
+use crate::background::certificates::serving;
+use crate::background::members::reconcile;
+use crate::background::observations;
 use crate::cluster::voters;
 use crate::engine::Engine;
-use crate::home::clock::wall_now;
-use crate::home::hygiene;
-use crate::home::identity::Identity;
-use crate::home::keys::Keys;
-use crate::home::last_run;
-use crate::home::settings::Settings;
+use crate::local::clock::wall_now;
+use crate::local::hardening;
+use crate::local::identity::Identity;
+use crate::local::keys::Keys;
+use crate::local::last_run;
+use crate::local::settings::Settings;
 use crate::pipeline::world;
-use crate::program::assembly;
-use crate::program::assembly::{Parts, assemble};
 use crate::program::damaged::Damaged;
 use crate::program::error::NodeError;
+use crate::program::startup;
+use crate::program::startup::{RunningNode, assemble};
 use crate::program::tasks;
-use crate::service::clients::Node;
+use crate::service::clients::ClientService;
 use crate::state::supervisor;
-use crate::upkeep::certificates::serving;
-use crate::upkeep::members::keeper;
-use crate::upkeep::tell;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::member::RaftId;
-use tiebeam_core::told::Seen;
+use tiebeam_core::observation::ObservedEvent;
 use tiebeam_proto::report;
 use tiebeamd_front::tls::TlsState;
 use tiebeamd_front::{Front, Listening};
@@ -55,18 +55,18 @@ pub fn run(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
 }
 
 fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
-    hygiene::harden().map_err(NodeError::Hygiene)?;
+    hardening::harden().map_err(NodeError::Hygiene)?;
     // Before the front counts them.
     tiebeamd_host::open_files::raise();
     let data = std::path::absolute(data).map_err(NodeError::Runtime)?;
     let identity =
         Identity::read(&data).map_err(|error| NodeError::Identity(data.clone(), error))?;
-    let _lock = hygiene::take_folder(&data).map_err(NodeError::Hygiene)?;
+    let _lock = hardening::take_folder(&data).map_err(NodeError::Hygiene)?;
     let flags: Vec<(&str, String)> =
         flags.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
     let settings =
         Settings::load(&data, std::env::vars_os(), &flags).map_err(NodeError::Settings)?;
-    crate::home::logging::start(&settings);
+    crate::local::logging::start(&settings);
     let workers = std::thread::available_parallelism().map_or(2, |n| n.get().min(8));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers)
@@ -105,10 +105,10 @@ async fn serve(
         }
         engine.cluster.note_caught_up();
     }
-    let service = Arc::new(Node(engine.clone()));
+    let service = Arc::new(ClientService(engine.clone()));
     let front = Front::new(service).map_err(NodeError::Front)?;
     if let Some(peers) = engine.cluster.peers() {
-        front.open_to_peers(peers.door());
+        front.open_to_peers(peers.acceptor());
     }
     let ssl_revision = serving::catch_up(&engine).map_err(NodeError::Certificates)?;
     // Who sees that this node is ready may send one at once.
@@ -125,15 +125,15 @@ async fn serve(
         target: "tiebeamd::node",
         node = engine.identity.node_id,
         listen = %engine.settings.load().listen,
-        applied = engine.board.state().applied,
+        applied = engine.applied.state().applied,
         "ready"
     );
     signals.wait(|| reload(&engine, &flags)).await;
     notify("STOPPING=1");
     last_run::note_stopped();
-    tell::event(&engine, seen(&engine, "stopped", "stopped", "it was stopped".to_owned()));
+    observations::event(&engine, seen(&engine, "stopped", "stopped", "it was stopped".to_owned()));
     // The next master is to know why there is one.
-    engine.cluster.say_why("");
+    engine.cluster.broadcast_stop_reason("");
     for one in &listening {
         one.close();
     }
@@ -142,17 +142,24 @@ async fn serve(
     hand_over(&engine).await;
     engine.stop.cancel();
     // From now on it reports nothing any more: nobody is to wait for that.
-    engine.cluster.leave(keeper::report_now(&engine));
+    engine.cluster.leave(reconcile::report_now(&engine));
     front.drain().await;
     stop(parts).await;
     Ok(())
 }
 
 /// An event about this node, now.
-fn seen(engine: &Engine, event: &str, reason: &str, text: String) -> Seen {
+fn seen(engine: &Engine, event: &str, reason: &str, text: String) -> ObservedEvent {
     let node = Some(engine.identity.node_id);
     let (event, reason) = (event.to_owned(), Some(reason.to_owned()));
-    Seen { event, node, reason, text: Some(text), time: wall_now(), ..Seen::default() }
+    ObservedEvent {
+        event,
+        node,
+        reason,
+        text: Some(text),
+        time: wall_now(),
+        ..ObservedEvent::default()
+    }
 }
 
 /// Keeps that this node started, and how its last run ended; and has it say why, should it fail.
@@ -160,22 +167,22 @@ fn tell_of_the_start(engine: &Arc<Engine>) {
     let (last, there) = last_run::begin(&engine.data);
     let there = there.map(|there| format!(", last there at {there}")).unwrap_or_default();
     // Versions before feature level 3 left no note.
-    let is_upgrade = engine.board.state().feature_level < tiebeam_core::level::RECORDED;
+    let is_upgrade = engine.applied.state().feature_level < tiebeam_core::level::RECORDED;
     let how = match last {
         last_run::LastRun::None if is_upgrade => "for the first time with this version".to_owned(),
         _ => last.text(),
     };
     let text = format!("version {}, {how}{there}", env!("CARGO_PKG_VERSION"));
-    tell::event(engine, seen(engine, "started", last.word(), text));
+    observations::event(engine, seen(engine, "started", last.word(), text));
     let cluster = Arc::downgrade(&engine.cluster);
     crate::state::before_a_stop(move |why| {
-        cluster.upgrade().map_or(Duration::ZERO, |cluster| cluster.say_last_words(why))
+        cluster.upgrade().map_or(Duration::ZERO, |cluster| cluster.broadcast_fatal_error(why))
     });
 }
 
 /// Gives leadership to another voter, if there is one that takes it.
 async fn hand_over(engine: &Engine) {
-    let successors = voters::successors(&engine.cluster, &engine.board.state());
+    let successors = voters::successors(&engine.cluster, &engine.applied.state());
     if !engine.role.borrow().leads || successors.is_empty() {
         return;
     }
@@ -189,7 +196,7 @@ async fn tell_status(engine: Arc<Engine>) {
     let mut role = engine.role.clone();
     loop {
         let now = *role.borrow_and_update();
-        let state = engine.board.state();
+        let state = engine.applied.state();
         let voters = state.voters().count();
         let seen = state.voters().filter(|(_, one)| engine.cluster.is_online(one.raft_id)).count();
         let status = match (now.leads, now.leader) {
@@ -224,7 +231,7 @@ async fn wait_for_leader(engine: &Arc<Engine>) -> Result<(), NodeError> {
     let led = role.wait_for(|role| role.leads);
     let led = matches!(tokio::time::timeout(FIRST_LEADER_WAIT, led).await, Ok(Ok(_)));
     // The first entry of the own term: whatever was committed before is applied with it.
-    let applied = engine.board.follow_applied();
+    let applied = engine.applied.follow_applied();
     match led && reached(applied, || engine.is_master(), FIRST_LEADER_WAIT).await {
         true => Ok(()),
         false => Err(NodeError::NoLeader),
@@ -364,17 +371,17 @@ fn reload(engine: &Engine, flags: &[(&str, String)]) {
             return;
         }
     };
-    let change = crate::home::settings::reload::reload(&engine.settings.load(), &new);
-    engine.host.set_policy(assembly::policy(&change.settings));
-    crate::home::logging::follow(&change.settings);
+    let change = crate::local::settings::reload::reload(&engine.settings.load(), &new);
+    engine.host.set_policy(startup::policy(&change.settings));
+    crate::local::logging::follow(&change.settings);
     engine.settings.store(Arc::new(change.settings));
     tracing::info!(applied = ?change.applied, needs_restart = ?change.restart, "settings");
 }
 
 /// The way down, after the front has drained.
-async fn stop(parts: Parts) {
-    let Parts { engine, replica, history, job_files, peers_end, .. } = parts;
-    tell::tell_the_last(&engine).await;
+async fn stop(parts: RunningNode) {
+    let RunningNode { engine, replica, history, job_files, peers_end, .. } = parts;
+    observations::flush(&engine).await;
     if !engine.cluster.others().is_empty() {
         // Calls that other nodes passed on were answered when the drain began.
         tokio::time::sleep(LAST_ANSWERS_WAIT).await;

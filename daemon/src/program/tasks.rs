@@ -1,13 +1,16 @@
 //! The list of a node's background loops. Each has a name and runs under the supervisor, so none
 //! can end unnoticed.
 
+use crate::background::certificates::{renewal, serving};
+use crate::background::members::{history_backfill, reconcile, snapshot_install};
+use crate::background::{
+    disk_space, events, feeds, images, observations, outputs, publish, retention,
+};
+use crate::controllers;
 use crate::engine::Engine;
-use crate::pipeline::{agent, conductor, owed};
+use crate::pipeline::{agent, scheduler};
 use crate::state::raft::ToRaft;
 use crate::state::supervisor;
-use crate::upkeep::certificates::{renewal, serving};
-use crate::upkeep::members::{catch_up, install, keeper};
-use crate::upkeep::{disk_space, events, feeds, images, outputs, publish, retention, tell};
 use futures_util::FutureExt;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
@@ -19,29 +22,32 @@ pub fn spawn(engine: &Engine, name: &'static str, task: impl Future<Output = ()>
 
 /// Starts the loops of every node. `ssl_revision` is that of the certificates that are served.
 pub fn spawn_all(engine: &Arc<Engine>, raft: &Sender<ToRaft>, ssl_revision: Option<u64>) {
-    tokio::spawn(supervisor::stop_on_panic("catch-up", keeper::catch_up(engine.clone())));
-    let snapshots = install::fetch_snapshots(
+    tokio::spawn(supervisor::stop_on_panic("catch-up", reconcile::catch_up(engine.clone())));
+    let snapshots = snapshot_install::fetch_snapshots(
         engine.cluster.clone(),
         engine.data.clone(),
         raft.clone(),
         engine.stop.clone(),
     );
     let loops = [
-        ("scheduler", conductor::conduct(engine.clone()).boxed()),
-        ("controllers", owed::settle(engine.clone()).boxed()),
-        ("agent", agent::tend(engine.clone()).boxed()),
+        ("scheduler", scheduler::run(engine.clone()).boxed()),
+        ("controllers", controllers::reconcile(engine.clone()).boxed()),
+        ("agent", agent::run(engine.clone()).boxed()),
         ("journal-cleanup", agent::sweep(engine.clone()).boxed()),
-        ("membership", keeper::keep(engine.clone(), raft.clone()).boxed()),
-        ("member-facts", keeper::ask_facts(engine.clone()).boxed()),
-        ("history-progress", keeper::tell_histories(engine.clone(), raft.clone()).boxed()),
-        ("history-backfill", catch_up::from_members(engine.clone()).boxed()),
+        ("membership", reconcile::run(engine.clone(), raft.clone()).boxed()),
+        ("member-facts", reconcile::poll_member_facts(engine.clone()).boxed()),
+        (
+            "history-progress",
+            reconcile::broadcast_durable_ranges(engine.clone(), raft.clone()).boxed(),
+        ),
+        ("history-backfill", history_backfill::from_members(engine.clone()).boxed()),
         ("snapshot-download", snapshots.boxed()),
-        ("output-repair", outputs::tend::tend(engine.clone()).boxed()),
-        ("image-repair", images::tend(engine.clone()).boxed()),
-        ("certificate-renewal", renewal::keep(engine.clone()).boxed()),
+        ("output-repair", outputs::repair::run(engine.clone()).boxed()),
+        ("image-repair", images::run(engine.clone()).boxed()),
+        ("certificate-renewal", renewal::run(engine.clone()).boxed()),
         ("certificate-reload", serving::follow(engine.clone(), ssl_revision).boxed()),
         ("config-file", publish::publish(engine.clone()).boxed()),
-        ("observations", tell::keep(engine.clone()).boxed()),
+        ("observations", observations::run(engine.clone()).boxed()),
         ("events", events::watch(engine.clone()).boxed()),
         ("disk-space", disk_space::watch(engine.clone()).boxed()),
         ("retention", retention::watch(engine.clone()).boxed()),

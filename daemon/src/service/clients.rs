@@ -3,10 +3,10 @@
 use crate::auth;
 use crate::cluster::voters;
 use crate::engine::Engine;
-use crate::engine::logins::{self, keep_rehash};
-use crate::home::settings::OnFollower;
+use crate::engine::logins::{self, store_rehash};
+use crate::local::settings::OnFollower;
 use crate::pipeline::submit::source_text;
-use crate::service::joining::desk;
+use crate::service::joining::handler;
 use crate::service::methods;
 use futures_util::future::BoxFuture;
 use http::StatusCode;
@@ -16,9 +16,9 @@ use std::time::Instant;
 use tiebeam_core::State;
 use tiebeam_core::member::RaftId;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::seam::{
-    Call, Caller, Credentials, Events, FACADE, JoinCall, LoginError, Master, MethodClass, Place,
-    Proof, Service, Source, Standing,
+use tiebeamd_front::service::{
+    Call, Caller, Credentials, Events, FACADE, JoinCall, LoginError, LoginStatus, Master,
+    MethodClass, Routing, Service, SessionCredential, Source,
 };
 use zeroize::Zeroizing;
 
@@ -26,9 +26,9 @@ use zeroize::Zeroizing;
 const MOVES_MAX: u32 = 3;
 
 /// The service over an engine.
-pub struct Node(pub Arc<Engine>);
+pub struct ClientService(pub Arc<Engine>);
 
-impl Node {
+impl ClientService {
     fn engine(&self) -> &Engine {
         &self.0
     }
@@ -41,7 +41,7 @@ pub(super) async fn log_in(
 ) -> Result<Arc<Caller>, LoginError> {
     match engine.auth.login(credentials, &source_text(source)).await {
         Ok(login) => {
-            keep_rehash(&engine, &login).await;
+            store_rehash(&engine, &login).await;
             Ok(Arc::new(login.caller))
         }
         Err(auth::Denied::Busy) => Err(LoginError::NoMaster),
@@ -71,28 +71,28 @@ pub(super) async fn call_anywhere(
             return answer;
         }
         if engine.is_master() == here || moves > MOVES_MAX {
-            let alone = crate::service::alone::answer(engine, &call, method, params).await;
+            let alone = crate::service::no_master::answer(engine, &call, method, params).await;
             return alone.unwrap_or(answer);
         }
         crate::service::forward::note_waited(method, &mut params, begun.elapsed());
     }
 }
 
-impl Service for Node {
+impl Service for ClientService {
     fn node_id(&self) -> u32 {
         self.engine().identity.node_id
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> Routing {
         let engine = self.engine();
         if engine.is_master() {
-            return Place::Here;
+            return Routing::Here;
         }
         match crate::service::forward::master_address(engine) {
             // Elected, and not ready before it has applied the first entry of its term.
-            _ if engine.role.borrow().leads => Place::NoMaster,
-            Some(address) => Place::Master { address },
-            None => Place::NoMaster,
+            _ if engine.role.borrow().leads => Routing::NoMaster,
+            Some(address) => Routing::Master { address },
+            None => Routing::NoMaster,
         }
     }
 
@@ -105,7 +105,7 @@ impl Service for Node {
     }
 
     fn answers_alone(&self, method: &str, params: &Params) -> bool {
-        crate::service::alone::is_asked(method, params) && self.place() == Place::NoMaster
+        crate::service::no_master::is_asked(method, params) && self.place() == Routing::NoMaster
     }
 
     fn is_read_only(&self, method: &str, params: &Params) -> bool {
@@ -119,7 +119,7 @@ impl Service for Node {
             Params::Positional(list) => list.first(),
             Params::Named(map) => map.get("name"),
         };
-        let level = self.engine().board.state().feature_level;
+        let level = self.engine().applied.state().feature_level;
         let job = name.and_then(Value::as_str).and_then(|name| tiebeam_jobs::find_at(name, level));
         job.is_some_and(|job| job.declaration.kind == tiebeam_proto::Kind::Read)
     }
@@ -146,7 +146,7 @@ impl Service for Node {
 
     fn is_job(&self, name: &str) -> bool {
         // A reserved one has its own refusal, which the call itself gives.
-        tiebeam_jobs::find_at(name, self.engine().board.state().feature_level).is_some()
+        tiebeam_jobs::find_at(name, self.engine().applied.state().feature_level).is_some()
             || tiebeam_jobs::reserved::is_reserved(name)
     }
 
@@ -158,8 +158,8 @@ impl Service for Node {
         Box::pin(log_in(self.0.clone(), credentials, source))
     }
 
-    fn standing(&self, caller: &Caller) -> Standing {
-        logins::standing(self.engine(), caller)
+    fn status(&self, caller: &Caller) -> LoginStatus {
+        logins::login_status(self.engine(), caller)
     }
 
     fn revoked(&self, caller: Arc<Caller>) -> BoxFuture<'static, ()> {
@@ -198,16 +198,16 @@ impl Service for Node {
     }
 
     fn join(&self, call: JoinCall) -> BoxFuture<'static, (StatusCode, Value)> {
-        Box::pin(desk::answer(self.0.clone(), call))
+        Box::pin(handler::answer(self.0.clone(), call))
     }
 
     fn master(&self) -> Option<Master> {
         let engine = self.engine();
         let leader = engine.cluster.leader()?;
         let node = RaftId(leader).node();
-        let entry = engine.board.state().config.value(&State::node_path(node))?;
+        let entry = engine.applied.state().config.value(&State::node_path(node))?;
         let address = entry["address"].as_str()?;
-        let (host, _) = crate::home::settings::host_and_port(address)?;
+        let (host, _) = crate::local::settings::host_and_port(address)?;
         Some(Master { host: host.to_owned(), name: entry["name"].as_str()?.to_owned() })
     }
 
@@ -227,14 +227,14 @@ impl Service for Node {
 
     fn ready(&self) -> (bool, Value) {
         let engine = self.engine();
-        let state = engine.board.state();
+        let state = engine.applied.state();
         let led = engine.cluster.leader().is_some();
         let whole = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let caught_up = engine.cluster.is_caught_up();
         // What the only voter lacks nobody is awaited for: it is a problem, and the node serves.
         let alone = voters::is_only_voter(&state, engine.identity.node_id);
         let ready = led && (whole || alone) && caught_up && !engine.stop.is_cancelled();
-        let health = crate::upkeep::health::verdict(engine);
+        let health = crate::background::health::verdict(engine);
         let about = json!({
             "ready": ready,
             "master": engine.is_master(),
@@ -248,16 +248,16 @@ impl Service for Node {
     }
 
     fn applied(&self) -> u64 {
-        self.engine().board.state().applied
+        self.engine().applied.state().applied
     }
 
     fn may_read_metrics(&self, caller: &Caller) -> bool {
-        let state = self.engine().board.state();
+        let state = self.engine().applied.state();
         caller.user == "root" || state.is_in_any(&caller.user, &["monitor", "root", "exaadm"])
     }
 
     fn metrics_text(&self) -> String {
-        crate::upkeep::health::metrics::text(self.engine())
+        crate::background::health::metrics::text(self.engine())
     }
 
     /// All ports of a host share their cookies, so the name has the cluster's id.
@@ -267,12 +267,12 @@ impl Service for Node {
             .load()
             .console
             .enabled
-            .then(|| format!("__Host-tiebeam-{}", self.0.board.state().cluster.id))
+            .then(|| format!("__Host-tiebeam-{}", self.0.applied.state().cluster.id))
     }
 
     fn open_session(
         &self,
-        proof: Proof,
+        proof: SessionCredential,
         key: Zeroizing<String>,
         source: Source,
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
@@ -293,11 +293,11 @@ impl Service for Node {
             return true;
         }
         // Every request comes through here: the nodes are looked at where they are.
-        let state = self.engine().board.state();
+        let state = self.engine().applied.state();
         let nodes = state.config.at(&["nodes"]).and_then(|nodes| nodes.as_map());
         let mut nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
         let is_member = nodes.any(|(_, node)| {
-            let address = node.text("address").and_then(crate::home::settings::host_and_port);
+            let address = node.text("address").and_then(crate::local::settings::host_and_port);
             node.text("name").is_some_and(|name| name.eq_ignore_ascii_case(host))
                 || address.is_some_and(|(address, _)| address.eq_ignore_ascii_case(host))
         });

@@ -2,7 +2,7 @@
 
 use super::clients::{call_anywhere, log_in};
 use crate::auth::token;
-use crate::engine::codes::Grant;
+use crate::engine::login_codes::Grant;
 use crate::engine::{Engine, logins};
 use crate::pipeline::submit::source_text;
 use base64::Engine as _;
@@ -12,7 +12,9 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_proto::Params;
 use tiebeam_proto::xml::BASE64_KEY;
-use tiebeamd_front::seam::{Caller, Credentials, LoginError, Proof, Source, Standing, Via};
+use tiebeamd_front::service::{
+    AuthMethod, Caller, Credentials, LoginError, LoginStatus, SessionCredential, Source,
+};
 use zeroize::Zeroizing;
 
 /// A download stands in this member's memory.
@@ -20,7 +22,7 @@ const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
 
 /// The grant of a code whose maker is still logged in.
 fn redeem(engine: &Engine, code: &str) -> Option<Grant> {
-    let is_good = |caller: &Arc<Caller>| logins::standing(engine, caller) == Standing::Good;
+    let is_good = |caller: &Arc<Caller>| logins::login_status(engine, caller) == LoginStatus::Good;
     engine.codes.redeem(code).filter(|grant| grant.call.caller.as_ref().is_some_and(is_good))
 }
 
@@ -40,16 +42,18 @@ async fn log_in_by_code(
 /// A token that counts only with `key`, and what the page has to know.
 pub async fn open_session(
     engine: Arc<Engine>,
-    proof: Proof,
+    proof: SessionCredential,
     key: Zeroizing<String>,
     source: Source,
 ) -> Result<(Zeroizing<String>, Value), LoginError> {
-    let is_renewal = matches!(proof, Proof::Login(Credentials::Session { .. }));
+    let is_renewal = matches!(proof, SessionCredential::Login(Credentials::Session { .. }));
     let caller = match proof {
-        Proof::Login(credentials) => log_in(engine.clone(), credentials, source).await?,
-        Proof::Code(code) => log_in_by_code(&engine, &code, source).await?,
+        SessionCredential::Login(credentials) => {
+            log_in(engine.clone(), credentials, source).await?
+        }
+        SessionCredential::Code(code) => log_in_by_code(&engine, &code, source).await?,
     };
-    let state = engine.board.state();
+    let state = engine.applied.state();
     let now = engine.expiry_clock();
     let now_us = now.clock_us;
     let idle_s = engine.settings.load().console.idle_s;
@@ -67,8 +71,8 @@ pub async fn open_session(
     claims.bound = Some(token::Bound::new(&key, now_us + idle_s * 1_000_000));
     match &caller.via {
         // With one id, a logout also ends the tokens from before a renewal.
-        Via::Bearer { token_id } if is_renewal => claims.id.clone_from(token_id),
-        Via::Bearer { token_id } => claims.tie_to(token_id),
+        AuthMethod::Bearer { token_id } if is_renewal => claims.id.clone_from(token_id),
+        AuthMethod::Bearer { token_id } => claims.tie_to(token_id),
         _ => {}
     }
     let token = token::write(&engine.keys.cluster, &claims).map_err(|_| LoginError::NoMaster)?;

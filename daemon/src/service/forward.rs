@@ -3,7 +3,7 @@
 //! What was not sent is sent again; what may have arrived is not, unless the call may be made
 //! twice.
 
-use crate::cluster::{Cluster, address_of, ask};
+use crate::cluster::{Cluster, address_of, rpc};
 use crate::engine::Engine;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::seam::{Call, Caller, Source, Via};
+use tiebeamd_front::service::{AuthMethod, Call, Caller, Source};
 use tokio::time::Instant;
 
 /// How long a forwarded call looks for a master.
@@ -40,7 +40,7 @@ pub struct Forwarded {
     pub params: Params,
     /// Who calls; `None` for a login.
     #[serde(default)]
-    pub caller: Option<Stated>,
+    pub caller: Option<ForwardedCaller>,
     /// What the record keeps of the request.
     pub facts: RequestFacts,
     /// Where it came from; `None` for the unix socket.
@@ -53,7 +53,7 @@ pub struct Forwarded {
 
 /// Who the member says that the caller is.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Stated {
+pub struct ForwardedCaller {
     /// The user.
     pub user: String,
     /// `basic`, `bearer`, `certificate` or `unix`.
@@ -67,15 +67,15 @@ pub struct Stated {
     pub credential_revision: u64,
 }
 
-impl Stated {
-    fn of(caller: &Caller) -> Stated {
+impl ForwardedCaller {
+    fn of(caller: &Caller) -> ForwardedCaller {
         let detail = match &caller.via {
-            Via::Basic => String::new(),
-            Via::Bearer { token_id } => token_id.clone(),
-            Via::Certificate { subject } => subject.clone(),
-            Via::Unix { uid, .. } => uid.to_string(),
+            AuthMethod::Basic => String::new(),
+            AuthMethod::Bearer { token_id } => token_id.clone(),
+            AuthMethod::Certificate { subject } => subject.clone(),
+            AuthMethod::Unix { uid, .. } => uid.to_string(),
         };
-        Stated {
+        ForwardedCaller {
             user: caller.user.clone(),
             via: caller.via.name().to_owned(),
             detail,
@@ -87,13 +87,13 @@ impl Stated {
     /// The caller that is meant; `None` if the statement cannot be read.
     pub fn caller(self) -> Option<Caller> {
         let via = match self.via.as_str() {
-            "basic" => Via::Basic,
-            "bearer" => Via::Bearer { token_id: self.detail },
-            "certificate" => Via::Certificate { subject: self.detail },
-            "unix" => Via::Unix { uid: self.detail.parse().ok()?, pid: 0 },
+            "basic" => AuthMethod::Basic,
+            "bearer" => AuthMethod::Bearer { token_id: self.detail },
+            "certificate" => AuthMethod::Certificate { subject: self.detail },
+            "unix" => AuthMethod::Unix { uid: self.detail.parse().ok()?, pid: 0 },
             _ => return None,
         };
-        let Stated { user, expires_us, credential_revision, .. } = self;
+        let ForwardedCaller { user, expires_us, credential_revision, .. } = self;
         Some(Caller { user, via, expires_us, credential_revision })
     }
 }
@@ -149,7 +149,7 @@ pub async fn call_master(
     let mut forwarded = Forwarded {
         method: method.to_owned(),
         params,
-        caller: call.caller.as_deref().map(Stated::of),
+        caller: call.caller.as_deref().map(ForwardedCaller::of),
         facts: (*call.facts).clone(),
         source: match call.source {
             Source::Address(address) => Some(address),
@@ -221,9 +221,9 @@ async fn ask_master(engine: &Arc<Engine>, call: &Call, forwarded: &mut Forwarded
         return Try::Unsent;
     };
     // Drawn, not counted: the master may still run a call from before this node was restarted.
-    forwarded.number = crate::home::keys::cluster::random().map_or(0, u64::from_le_bytes);
+    forwarded.number = crate::local::keys::cluster::random().map_or(0, u64::from_le_bytes);
     let body = serde_json::to_vec(forwarded).unwrap_or_default();
-    let sent = ask::post("/call".to_owned(), body);
+    let sent = rpc::post("/call".to_owned(), body);
     // Calls that wait take as long as they take; the channel notices a master that is gone.
     let method = forwarded.method.as_str();
     let waits = matches!(method, "job_exec" | "job_wait" | "events" | "system.multicall");
@@ -239,7 +239,7 @@ async fn ask_master(engine: &Arc<Engine>, call: &Call, forwarded: &mut Forwarded
             Err(error) if error.is_unsent() => return Try::Unsent,
             Err(_) => return Try::Lost,
         };
-        let read = ask::read(answer.into_body(), ask::ANSWER_BYTES_MAX).await;
+        let read = rpc::read(answer.into_body(), rpc::ANSWER_BYTES_MAX).await;
         let answer = read.ok().and_then(|bytes| answer_of(&bytes));
         answer.map_or(Try::Lost, Try::Answered)
     };
@@ -259,9 +259,9 @@ async fn drained(cluster: &Cluster, call: &Call, master: u64, forwarded: &Forwar
     }
     let until = Instant::now() + DRAIN_WAIT;
     while Instant::now() < until {
-        let stop = ask::post(format!("/call-stop/{}", forwarded.number), Bytes::new());
+        let stop = rpc::post(format!("/call-stop/{}", forwarded.number), Bytes::new());
         // Said again, whatever the master says: it may have come before the call.
-        let _ = cluster.ask(master, stop, STOP_AGAIN).await;
+        let _ = cluster.request_peer(master, stop, STOP_AGAIN).await;
         tokio::time::sleep(STOP_AGAIN).await;
     }
     Try::Lost
@@ -288,7 +288,7 @@ fn answer_of(text: &[u8]) -> Option<Result<Value, RpcError>> {
 /// Where a master is reached by clients: `host:port`.
 pub fn master_address(engine: &Engine) -> Option<String> {
     let leader = engine.cluster.leader()?;
-    address_of(&engine.board.state(), leader)
+    address_of(&engine.applied.state(), leader)
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! `images.listen`: plain HTTP that gives a BMC the file of an open attempt, and nothing else.
 
+use crate::background::images::with_image_store;
 use crate::engine::Engine;
-use crate::pipeline::errand::mark_name;
-use crate::upkeep::images::with_depot;
+use crate::pipeline::image_requests::mark_name;
 use bytes::Bytes;
 use futures_util::stream;
 use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE};
@@ -17,10 +17,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
-use tiebeam_devices::firmware::depot::{Attempt, LOAD_S, Offer};
-use tiebeam_devices::firmware::image::File;
+use tiebeam_devices::firmware::image::ImageFile;
+use tiebeam_devices::firmware::image_requests::{Attempt, ImageOffer, LOAD_S};
 use tiebeam_proto::limits::HEAD_READ;
-use tiebeamd_store::depot::Mark;
+use tiebeamd_store::images::TransferMark;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -39,7 +39,7 @@ pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
     let accept = || async { (CONNECTIONS.acquire().await, listener.accept().await) };
     while let Some((place, accepted)) = engine.stop.run_until_cancelled(accept()).await {
         let Ok((stream, _)) = accepted else {
-            engine.rest(Duration::from_millis(100)).await;
+            engine.sleep_unless_stopped(Duration::from_millis(100)).await;
             continue;
         };
         let engine = engine.clone();
@@ -56,17 +56,17 @@ pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
 }
 
 /// The offer of an attempt that is open in the State of this member.
-fn offer(engine: &Engine, attempt: Attempt) -> Option<Offer> {
-    let state = engine.board.state();
+fn offer(engine: &Engine, attempt: Attempt) -> Option<ImageOffer> {
+    let state = engine.applied.state();
     let job = state
         .jobs
         .get(&attempt.job)
         .filter(|job| !job.has_ended() && !job.recorded.contains_key(&attempt.closed_key()))?;
-    let offer = Offer::deserialize(job.recorded.get(&attempt.offer_key())?).ok()?;
+    let offer = ImageOffer::deserialize(job.recorded.get(&attempt.offer_key())?).ok()?;
     (offer.node == engine.identity.node_id && engine.cluster.is_caught_up()).then_some(offer)
 }
 
-async fn find(engine: &Engine, path: &str) -> Option<(String, File)> {
+async fn find(engine: &Engine, path: &str) -> Option<(String, ImageFile)> {
     let (attempt, code) = Attempt::parse(path)?;
     if offer(engine, attempt).is_none() {
         let _ = tokio::time::timeout(LAG, engine.confirmed_state()).await;
@@ -114,7 +114,12 @@ async fn answer(engine: Arc<Engine>, request: Request<Incoming>) -> http::Result
 }
 
 /// A transfer that has begun outlives its job, since a cancel tears nothing from a BMC.
-async fn transfer(engine: Arc<Engine>, attempt: String, file: File, range: Range<u64>) -> Body {
+async fn transfer(
+    engine: Arc<Engine>,
+    attempt: String,
+    file: ImageFile,
+    range: Range<u64>,
+) -> Body {
     let Range { start, end } = range;
     let pieces = stream::try_unfold((start, TRANSFERS.acquire().await), move |(at, turn)| {
         let (engine, attempt, file) = (engine.clone(), attempt.clone(), file.clone());
@@ -123,13 +128,13 @@ async fn transfer(engine: Arc<Engine>, attempt: String, file: File, range: Range
             if at == end {
                 return Ok(None);
             }
-            let piece = with_depot(&engine, move |depot| {
-                let piece = depot.piece(&file.sha256, at, next - at)?;
+            let piece = with_image_store(&engine, move |image_store| {
+                let piece = image_store.piece(&file.sha256, at, next - at)?;
                 let mark = (next == file.bytes)
-                    .then_some(Mark::Whole)
-                    .or((at == start).then_some(Mark::Asked));
-                mark.map_or(Ok(()), |mark| depot.mark(&attempt, mark))?;
-                if depot.is_marked(&attempt, Mark::Closed)? {
+                    .then_some(TransferMark::Whole)
+                    .or((at == start).then_some(TransferMark::Asked));
+                mark.map_or(Ok(()), |mark| image_store.mark(&attempt, mark))?;
+                if image_store.is_marked(&attempt, TransferMark::Closed)? {
                     Err(io::Error::other("closed"))
                 } else {
                     Ok(piece)

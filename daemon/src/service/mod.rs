@@ -4,11 +4,11 @@
 //! answers the other nodes, `forward` passes a call on to the master, `joining` lets a new node in,
 //! `alone` answers what a member can without a master.
 
-pub mod alone;
 pub mod clients;
 mod console;
 pub mod forward;
 pub mod images;
 pub mod joining;
-pub mod members;
 pub mod methods;
+pub mod no_master;
+pub mod peers;

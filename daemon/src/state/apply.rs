@@ -9,17 +9,17 @@ use super::raft::ToRaft;
 use super::snapshot::Snapshotter;
 use super::start::ReplicaError;
 use super::{Batch, ToApply, Waiter, or_stop, stop_the_node};
-use crate::state::board::Board;
-use crate::state::counters::{Metrics, OutcomeLabel};
-use crate::state::proposer::{Answered, ProposeError, Stamp};
+use crate::state::applied::AppliedState;
+use crate::state::metrics::{Metrics, OutcomeLabel};
+use crate::state::proposer::{ProposalResult, ProposeError, Stamp};
 use crate::state::role::Role;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
-use tiebeam_core::effect::{Answer, Effect, Event, What};
+use tiebeam_core::effect::{ApplyResult, Effect, Event, EventBody};
+use tiebeam_core::member::MemberRole;
 use tiebeam_core::member::RaftId;
-use tiebeam_core::member::Seat;
 use tiebeam_core::proposal::Proposal;
 use tiebeam_core::state::FEATURE_LEVEL;
 use tiebeam_core::{State, job};
@@ -37,7 +37,7 @@ pub struct Applier {
     /// State; nobody else changes it.
     pub state: State,
     /// What the rest of the daemon sees.
-    pub board: Arc<Board>,
+    pub applied: Arc<AppliedState>,
     /// Where records go.
     pub history: HistoryHandle,
     /// Counters.
@@ -53,7 +53,7 @@ pub struct Applier {
 /// What a batch gathered.
 #[derive(Default)]
 struct Gathered {
-    answers: Vec<(oneshot::Sender<Answered>, Answered)>,
+    answers: Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>,
     events: Vec<Event>,
     ended_jobs: Vec<u64>,
     ended_commands: Vec<(u64, String)>,
@@ -106,13 +106,13 @@ impl Applier {
         let ended: Vec<u64> =
             before.iter().filter(|id| !state.jobs.contains_key(*id)).copied().collect();
         self.state = state;
-        self.board.show(self.state.clone());
-        self.board.pass_over_events(self.state.applied);
-        self.board.tell_job_ends(&ended);
+        self.applied.publish(self.state.clone());
+        self.applied.pass_over_events(self.state.applied);
+        self.applied.notify_job_ends(&ended);
         // Commands of jobs that run on may have ended, too: who waits for one looks again.
-        self.board.tell_command_ends(&[], &before);
-        self.board.note_due();
-        self.board.tell_applied();
+        self.applied.notify_command_ends(&[], &before);
+        self.applied.notify_due();
+        self.applied.notify_applied();
         self.snapshotter.prune();
     }
 
@@ -133,18 +133,18 @@ impl Applier {
         }
         self.history.set_floor(self.state.chain.floor_index);
         self.history.set_reads_below(self.state.chain.reads_below);
-        self.board.show(self.state.clone());
-        self.board.keep_events(std::mem::take(&mut gathered.events));
-        self.board.tell_job_ends(&gathered.ended_jobs);
-        self.board.tell_command_ends(&gathered.ended_commands, &gathered.ended_jobs);
+        self.applied.publish(self.state.clone());
+        self.applied.push_events(std::mem::take(&mut gathered.events));
+        self.applied.notify_job_ends(&gathered.ended_jobs);
+        self.applied.notify_command_ends(&gathered.ended_commands, &gathered.ended_jobs);
         for (reply, answer) in gathered.answers {
             // Who does not wait any more has no need of the answer.
             let _ = reply.send(answer);
         }
         if gathered.due {
-            self.board.note_due();
+            self.applied.notify_due();
         }
-        self.board.tell_applied();
+        self.applied.notify_applied();
         let bytes: u64 = batch.entries.iter().map(|entry| entry.payload.len() as u64).sum();
         self.snapshotter.note(&self.state, batch.entries.len() as u64, bytes);
         gathered.conf
@@ -171,16 +171,16 @@ impl Applier {
             // Another master's entry has counted the time that has passed.
             self.stamp.take_us();
         }
-        let (answer, effects) = match seat_of(entry) {
-            Some(seat) => {
+        let (answer, effects) = match role_of(entry) {
+            Some(role) => {
                 let (answer, effects, accepted) =
-                    self.state.apply_conf(entry.index, entry.term, seat, proposal);
+                    self.state.apply_conf(entry.index, entry.term, role, proposal);
                 gathered.conf.push((entry.index, accepted));
                 (answer, effects)
             }
             None if entry.kind == EntryKind::Empty && waiter.is_some() => {
                 let (_, effects) = self.state.apply(entry.index, entry.term, None);
-                (Answer::Stale, effects)
+                (ApplyResult::Stale, effects)
             }
             None => self.state.apply(entry.index, entry.term, proposal),
         };
@@ -191,7 +191,7 @@ impl Applier {
         for effect in effects {
             self.carry_out(effect, gathered);
         }
-        if let Answer::Job { id, record: Some(_) } = &answer
+        if let ApplyResult::Job { id, record: Some(_) } = &answer
             && let Some((_, sequence)) = job::parse_job_id(id)
         {
             gathered.ended_jobs.push(sequence);
@@ -208,7 +208,7 @@ impl Applier {
         let is_first = entry.kind == EntryKind::Empty && entry.term > self.state.term;
         let leader = role.leader.filter(|_| is_first && role.term == entry.term)?;
         let node = RaftId(leader).node();
-        Some(Event { cursor: (entry.index, 0), what: What::Master { node, term: entry.term } })
+        Some(Event { cursor: (entry.index, 0), what: EventBody::Master { node, term: entry.term } })
     }
 
     /// Counts a job by its record. One that the history had before is replayed after a start.
@@ -253,14 +253,14 @@ fn decode(index: u64, payload: &[u8]) -> Proposal {
 }
 
 /// What raft is about to change at this entry.
-fn seat_of(entry: &Entry) -> Option<(u64, Seat)> {
+fn role_of(entry: &Entry) -> Option<(u64, MemberRole)> {
     if entry.kind != EntryKind::Conf {
         return None;
     }
     Some(match decode_change(&entry.payload) {
-        Ok((Change::AddVoter(id), _)) => (id, Seat::Voter),
-        Ok((Change::AddLearner(id), _)) => (id, Seat::Learner),
-        Ok((Change::Remove(id), _)) => (id, Seat::Gone),
+        Ok((Change::AddVoter(id), _)) => (id, MemberRole::Voter),
+        Ok((Change::AddLearner(id), _)) => (id, MemberRole::Learner),
+        Ok((Change::Remove(id), _)) => (id, MemberRole::Gone),
         Err(error) => stop_the_node(&format!("entry {} is no change", entry.index), &error),
     })
 }
@@ -268,19 +268,19 @@ fn seat_of(entry: &Entry) -> Option<(u64, Seat)> {
 /// Notes whom to wake for what the event tells.
 fn note_ends(event: &Event, gathered: &mut Gathered) {
     match &event.what {
-        What::Stage { job, stage, .. } if *stage >= Stage::Finished => {
+        EventBody::Stage { job, stage, .. } if *stage >= Stage::Finished => {
             gathered.ended_jobs.extend(job::parse_job_id(job).map(|(_, sequence)| sequence));
         }
-        What::Command { job, command, result, .. } if &**result != "open" => {
+        EventBody::Command { job, command, result, .. } if &**result != "open" => {
             let sequence = job::parse_job_id(job).map(|(_, sequence)| sequence);
             gathered.ended_commands.extend(sequence.map(|s| (s, command.to_string())));
         }
-        What::Stage { .. }
-        | What::Command { .. }
-        | What::Config { .. }
-        | What::Node { .. }
-        | What::Cluster { .. }
-        | What::Master { .. } => {}
+        EventBody::Stage { .. }
+        | EventBody::Command { .. }
+        | EventBody::Config { .. }
+        | EventBody::Node { .. }
+        | EventBody::Cluster { .. }
+        | EventBody::Master { .. } => {}
     }
 }
 
@@ -311,7 +311,7 @@ mod tests {
     use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
     use tiebeam_replica::snapshot::{indices, snapshot_path};
     use tiebeamd_store::history::fixture::Folder;
-    use tiebeamd_store::history::{HistoryThread, Start};
+    use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
     fn applier(folder: &Folder, history: HistoryHandle, state: State) -> Applier {
         let (data, metrics) = (folder.path().to_owned(), Arc::<Metrics>::default());
@@ -319,7 +319,7 @@ mod tests {
         let chain = (state.chain, 0);
         Applier {
             own: 11,
-            board: Arc::new(Board::new(state.clone())),
+            applied: Arc::new(AppliedState::new(state.clone())),
             state,
             snapshotter: Snapshotter::new(data, history.clone(), metrics.clone(), raft, chain),
             history,
@@ -337,9 +337,9 @@ mod tests {
             let path = folder.path().join(snapshot_path(SNAPSHOT_FOLDER, index));
             std::fs::write(path, "fetched").unwrap();
         }
-        let history = HistoryThread::spawn(&Start::at(folder.path(), None)).unwrap();
+        let history = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
         applier(&folder, history.handle.clone(), state.clone()).install(state);
-        let left = indices(&mut crate::home::disk::DataDisk::new(folder.path()), SNAPSHOT_FOLDER);
+        let left = indices(&mut crate::local::disk::DataDisk::new(folder.path()), SNAPSHOT_FOLDER);
         assert_eq!(left.unwrap(), [3, 4]);
         history.stop().unwrap();
     }
@@ -357,7 +357,7 @@ mod tests {
         };
         let entries: Vec<Entry> = payloads.zip(state.applied + 1..).map(entry).collect();
         let counted = || {
-            let history = HistoryThread::spawn(&Start::at(folder.path(), None)).unwrap();
+            let history = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
             let mut applier = applier(&folder, history.handle.clone(), state.clone());
             applier.apply(Batch { entries: entries.clone(), waiters: Vec::new() });
             history.stop().unwrap();
@@ -377,9 +377,9 @@ mod tests {
         fixture::apply(&mut state, Body::Schedule(Schedule { job: 1, time: Time(1) }));
         fixture::apply(&mut state, fixture::intent(11));
         let folder = Folder::new();
-        let history = HistoryThread::spawn(&Start::at(folder.path(), None)).unwrap();
+        let history = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
         let mut applier = applier(&folder, history.handle.clone(), state.clone());
-        let mut told = applier.board.command_end(1, "run-n11");
+        let mut told = applier.applied.command_end(1, "run-n11");
         assert!(told.try_recv().is_err(), "it runs");
         fixture::apply(&mut state, fixture::command_ended("ok"));
         assert!(state.jobs.contains_key(&1), "only its command has ended");

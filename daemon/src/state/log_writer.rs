@@ -3,20 +3,20 @@
 //! acknowledgements for good.
 
 use super::raft::ToRaft;
-use crate::home::disk::DataDisk;
-use crate::state::counters::Metrics;
+use crate::local::disk::DataDisk;
+use crate::state::metrics::Metrics;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 use tiebeam_proto::report;
-use tiebeam_replica::Group;
+use tiebeam_replica::WriteBatch;
 use tiebeam_replica::log::Log;
 
 /// Something for the log writer.
 pub enum ToLog {
     /// Append this.
-    Append(Group),
+    Append(WriteBatch),
     /// Drop segments that hold nothing above this index.
     Compact(u64),
 }
@@ -88,7 +88,7 @@ fn gather(first: ToLog, queue: &Receiver<ToLog>) -> (ToLog, Option<ToLog>) {
 }
 
 /// Whether `next` only adds to `group`.
-fn follows(group: &Group, next: &Group) -> bool {
+fn follows(group: &WriteBatch, next: &WriteBatch) -> bool {
     let first = next.entries.first().map(|entry| entry.index);
     let last = group.entries.last().map(|entry| entry.index + 1);
     next.reset.is_none() && (first.is_none() || last.is_none() || first == last)

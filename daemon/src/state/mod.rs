@@ -8,14 +8,14 @@
 //! Side: these assert hard. A failure here is the node's failure: it says why and the process
 //! ends, because a half-alive node is worse than none.
 
+pub mod applied;
 pub mod apply;
-pub mod board;
-pub mod counters;
-pub mod gathered;
+mod entry_cache;
 mod halt;
 pub mod log_writer;
-mod memory;
+pub mod metrics;
 pub mod progress;
+pub mod proposal_queue;
 pub mod proposer;
 pub mod raft;
 pub mod role;
@@ -23,7 +23,7 @@ pub mod snapshot;
 pub mod start;
 pub mod supervisor;
 
-use crate::home::last_run;
+use crate::local::last_run;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
@@ -33,7 +33,7 @@ use tiebeam_core::proposal::Proposal;
 use tiebeam_proto::report;
 use tiebeam_replica::Entry;
 
-use crate::state::proposer::Answered;
+use crate::state::proposer::ProposalResult;
 use tokio::sync::oneshot;
 
 /// Somebody who proposed and waits for apply's answer.
@@ -45,7 +45,7 @@ pub struct Waiter {
     /// The proposal, so that it need not be decoded.
     pub proposal: Arc<Proposal>,
     /// Where the answer goes.
-    pub reply: oneshot::Sender<Answered>,
+    pub reply: oneshot::Sender<ProposalResult>,
 }
 
 /// Committed entries on their way to State, with who waits for them, both in order of index.

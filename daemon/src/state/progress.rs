@@ -16,7 +16,7 @@ const WORDS_MAX: usize = 1_000;
 
 /// What a job said.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Word {
+pub struct ProgressUpdate {
     /// The job's id.
     pub job: String,
     /// Whose job it is.
@@ -27,7 +27,7 @@ pub struct Word {
     pub text: String,
 }
 
-impl Word {
+impl ProgressUpdate {
     /// The event as a subscriber gets it.
     pub fn to_json(&self) -> Value {
         json!({"kind": "progress", "job": self.job, "percent": self.percent, "text": self.text})
@@ -44,7 +44,7 @@ pub struct Progress {
 #[derive(Default)]
 struct Said {
     last: HashMap<String, (u8, String)>,
-    words: VecDeque<Word>,
+    words: VecDeque<ProgressUpdate>,
 }
 
 impl Progress {
@@ -53,8 +53,8 @@ impl Progress {
     }
 
     /// Notes a word.
-    pub fn note(&self, word: Word) {
-        let word = Word { percent: word.percent.min(100), ..word };
+    pub fn note(&self, word: ProgressUpdate) {
+        let word = ProgressUpdate { percent: word.percent.min(100), ..word };
         let mut said = self.said();
         if said.last.len() >= JOBS_MAX {
             said.last.clear();
@@ -84,7 +84,7 @@ impl Progress {
     }
 
     /// The words after the first `heard`, as far as they are kept, and how many there are now.
-    pub fn after(&self, heard: u64) -> (Vec<Word>, u64) {
+    pub fn after(&self, heard: u64) -> (Vec<ProgressUpdate>, u64) {
         let said = self.said();
         let count = self.count();
         let new = usize::try_from(count.saturating_sub(heard)).unwrap_or(usize::MAX);
@@ -97,8 +97,13 @@ impl Progress {
 mod tests {
     use super::*;
 
-    fn word(job: &str, percent: u8) -> Word {
-        Word { job: job.to_owned(), user: "admin".to_owned(), percent, text: "n11".to_owned() }
+    fn word(job: &str, percent: u8) -> ProgressUpdate {
+        ProgressUpdate {
+            job: job.to_owned(),
+            user: "admin".to_owned(),
+            percent,
+            text: "n11".to_owned(),
+        }
     }
 
     #[test]

@@ -4,12 +4,12 @@
 //! The answer comes from the log: once proposed, a proposal took effect exactly if its index is
 //! applied here with its term. This module stamps the header with both clocks; it decides nothing.
 
-use crate::home::clock;
+use crate::local::clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tiebeam_core::effect::Answer;
-use tiebeam_core::member::{MemberChange, Seat};
+use tiebeam_core::effect::ApplyResult;
+use tiebeam_core::member::{MemberChange, MemberRole};
 use tiebeam_core::proposal::{Body, Header, Proposal};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
@@ -59,26 +59,26 @@ impl ProposeError {
 }
 
 /// What became of a proposal.
-pub type Answered = Result<Answer, ProposeError>;
+pub type ProposalResult = Result<ApplyResult, ProposeError>;
 
 /// A proposal on its way to the raft thread.
-pub struct Proposed {
+pub struct PendingProposal {
     /// The entry's bytes.
     pub payload: Vec<u8>,
     /// The same, so that this node need not decode it again.
     pub proposal: Arc<Proposal>,
     /// Where the answer goes.
-    pub reply: oneshot::Sender<Answered>,
+    pub reply: oneshot::Sender<ProposalResult>,
     /// The change of membership whose context it is, if it is one.
     pub change: Option<Change>,
 }
 
 /// Raft's name of a change of membership.
 pub fn raft_change(change: &MemberChange) -> Change {
-    match change.seat() {
-        (raft_id, Seat::Voter) => Change::AddVoter(raft_id),
-        (raft_id, Seat::Learner) => Change::AddLearner(raft_id),
-        (raft_id, Seat::Gone) => Change::Remove(raft_id),
+    match change.role() {
+        (raft_id, MemberRole::Voter) => Change::AddVoter(raft_id),
+        (raft_id, MemberRole::Learner) => Change::AddLearner(raft_id),
+        (raft_id, MemberRole::Gone) => Change::Remove(raft_id),
     }
 }
 
@@ -117,7 +117,7 @@ impl Stamp {
 /// What the rest of the daemon asks of the raft thread.
 pub enum Request {
     /// Propose this.
-    Propose(Box<Proposed>),
+    Propose(Box<PendingProposal>),
     /// Confirm leadership; the index up to which reads are then safe.
     Read(oneshot::Sender<Result<u64, ProposeError>>),
     /// Hand leadership to this member, or to the voter that is furthest.
@@ -173,23 +173,23 @@ impl Proposer {
     }
 
     /// Proposes `body` and awaits what apply answers.
-    pub async fn propose(&self, body: Body) -> Answered {
+    pub async fn propose(&self, body: Body) -> ProposalResult {
         self.propose_as(body, None).await
     }
 
     /// Proposes a change of membership with `body` as its context.
-    pub async fn propose_member(&self, change: &MemberChange, body: Body) -> Answered {
+    pub async fn propose_member(&self, change: &MemberChange, body: Body) -> ProposalResult {
         self.propose_as(body, Some(raft_change(change))).await
     }
 
-    async fn propose_as(&self, body: Body, change: Option<Change>) -> Answered {
+    async fn propose_as(&self, body: Body, change: Option<Change>) -> ProposalResult {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         let _counted = InFlight(&self.in_flight);
         let proposal = Arc::new(Proposal { header: self.header(), body });
         let elapsed_us = proposal.header.elapsed_us;
         let (reply, answer) = oneshot::channel();
         let payload = proposal.encode();
-        let proposed = Proposed { payload, proposal, reply, change };
+        let proposed = PendingProposal { payload, proposal, reply, change };
         if !self.inbox.put(Request::Propose(Box::new(proposed))) {
             return Err(ProposeError::NotMaster);
         }
@@ -243,7 +243,7 @@ mod tests {
     impl Inbox for Full {
         fn put(&self, request: Request) -> bool {
             let Request::Propose(proposed) = request else { return false };
-            let Proposed { reply, .. } = *proposed;
+            let PendingProposal { reply, .. } = *proposed;
             reply.send(Err(ProposeError::TooBusy)).is_ok()
         }
     }

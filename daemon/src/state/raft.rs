@@ -7,12 +7,12 @@
 #[cfg(test)]
 mod tests;
 
-use super::gathered::Gathered;
+use super::entry_cache::{EntryCache, is_alone};
 use super::log_writer::ToLog;
-use super::memory::{Memory, is_alone};
+use super::proposal_queue::ProposalQueue;
 use super::{Batch, ToApply, Waiter, stop_the_node};
-use crate::state::counters::Metrics;
-use crate::state::proposer::{Answered, ProposeError, Proposed, Request};
+use crate::state::metrics::Metrics;
+use crate::state::proposer::{PendingProposal, ProposalResult, ProposeError, Request};
 use crate::state::role::Role;
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -23,11 +23,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::effect::Answer;
-use tiebeam_replica::Mark;
+use tiebeam_core::effect::ApplyResult;
+use tiebeam_replica::LogPosition;
+use tiebeam_replica::compaction::{Compaction, DurableRange, SnapshotPosition};
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::node::{self as replica, Envelope, Input, Node, Output};
-use tiebeam_replica::prefix::{Held, Place, Prefix};
 use tokio::sync::{oneshot, watch};
 
 /// Requests that are drained into one group.
@@ -57,14 +57,14 @@ pub enum ToRaft {
     /// There is a snapshot.
     Snapshotted {
         /// Its position.
-        mark: Mark,
+        mark: LogPosition,
         /// The members there.
         membership: Membership,
         /// The newest record of the history there.
         record: u64,
     },
     /// What the members have durably in their histories, by raft id.
-    Held(BTreeMap<u64, Held>),
+    Held(BTreeMap<u64, DurableRange>),
     /// A message of a member.
     Message {
         /// Its raft id.
@@ -77,19 +77,19 @@ pub enum ToRaft {
     /// The snapshot that the leader offered is here and durable.
     Fetched {
         /// Its position.
-        mark: Mark,
+        mark: LogPosition,
         /// What it holds.
         state: Box<State>,
     },
     /// No member has that snapshot any more: its leader may offer another one.
-    Missing(Mark),
+    Missing(LogPosition),
     /// Whether this node may lead: one that lacks acknowledged history must not.
     Electable(bool),
     /// How much this node is wanted as leader, above what every node is.
     Priority(u32),
     /// Asks for the replica's view of itself.
     Status(oneshot::Sender<replica::Status>),
-    /// There are proposals in [`Gathered`].
+    /// There are proposals in [`ProposalQueue`].
     Look,
 }
 
@@ -101,7 +101,7 @@ pub trait Outbox: Send + Sync {
     fn announce(&self, to: u64);
     /// Asks for the snapshot at `mark` to be fetched; [`ToRaft::Fetched`] or [`ToRaft::Missing`]
     /// follows, unless another one is asked for.
-    fn fetch_snapshot(&self, mark: Mark);
+    fn fetch_snapshot(&self, mark: LogPosition);
     /// Whether a member fetches this node's snapshot at `index` now: it needs no other offer.
     fn gives_snapshot(&self, index: u64) -> bool;
     /// Whether a caller waits until the members have applied something: then they are told at once
@@ -114,7 +114,7 @@ struct Offer {
     from: u64,
     message: Bytes,
     term: u64,
-    mark: Mark,
+    mark: LogPosition,
 }
 
 /// What the message of an offer begins with: field 1, the kind.
@@ -129,7 +129,7 @@ impl Offer {
         // One that cannot be read is the node's to refuse.
         let read = eraftpb::Message::parse_from_bytes(message).ok()?;
         let meta = read.get_snapshot().get_metadata();
-        let mark = Mark { index: meta.index, term: meta.term };
+        let mark = LogPosition { index: meta.index, term: meta.term };
         Some(Offer { from, message: message.clone(), term: read.term, mark })
     }
 }
@@ -145,19 +145,19 @@ enum Drained {
 }
 
 /// What the raft thread is made with beside its queues.
-pub struct Knobs {
+pub struct RaftThreadOptions {
     /// The tick.
     pub tick: Duration,
     /// Index before the first entry of the log.
     pub floor: u64,
     /// The snapshot that was there at the start.
-    pub snapshot: Place,
+    pub snapshot: SnapshotPosition,
     /// Whether this node is the only member.
     pub alone: bool,
     /// Counters.
     pub metrics: Arc<Metrics>,
     /// Where proposals wait.
-    pub gathered: Arc<Gathered>,
+    pub gathered: Arc<ProposalQueue>,
     /// What State has applied, if nothing of it is to be told apart.
     pub applied: Arc<AtomicU64>,
 }
@@ -170,20 +170,20 @@ pub struct RaftThread {
     role: watch::Sender<Role>,
     outbox: Arc<dyn Outbox>,
     tickets: u64,
-    proposed: HashMap<u64, Proposed>,
+    proposed: HashMap<u64, PendingProposal>,
     reads: HashMap<u64, oneshot::Sender<Result<u64, ProposeError>>>,
     /// By index and ticket: a node that led before may have had a later index then.
     waiters: BTreeMap<(u64, u64), Waiter>,
-    gathered: Arc<Gathered>,
+    gathered: Arc<ProposalQueue>,
     /// Proposals that were taken; kept for its room.
-    taken: Vec<Proposed>,
+    taken: Vec<PendingProposal>,
     /// What State has applied, and how much of that the node knows.
     applied: Arc<AtomicU64>,
     known: u64,
     /// When the members are told of a commit, if no entries have told them by then.
     tell_at: Option<Instant>,
-    memory: Memory,
-    prefix: Prefix,
+    memory: EntryCache,
+    prefix: Compaction,
     metrics: Arc<Metrics>,
     /// The offer whose snapshot is being fetched.
     offer: Option<Offer>,
@@ -203,7 +203,7 @@ impl RaftThread {
         to_apply: SyncSender<ToApply>,
         role: watch::Sender<Role>,
         outbox: Arc<dyn Outbox>,
-        knobs: Knobs,
+        knobs: RaftThreadOptions,
     ) -> RaftThread {
         let own = node.status().id;
         RaftThread {
@@ -221,8 +221,8 @@ impl RaftThread {
             applied: knobs.applied,
             known: 0,
             tell_at: None,
-            memory: Memory::new(knobs.snapshot.index, knobs.alone),
-            prefix: Prefix::new(own, knobs.floor, knobs.snapshot),
+            memory: EntryCache::new(knobs.snapshot.index, knobs.alone),
+            prefix: Compaction::new(own, knobs.floor, knobs.snapshot),
             metrics: knobs.metrics,
             offer: None,
             handed_term: None,
@@ -296,7 +296,7 @@ impl RaftThread {
 
     fn propose_gathered(&mut self) {
         let mut taken = std::mem::take(&mut self.taken);
-        self.gathered.take(self.node.takes_proposals(), &mut taken);
+        self.gathered.take(self.node.accepts_proposals(), &mut taken);
         for proposed in taken.drain(..) {
             let input = self.propose(proposed);
             self.node.receive(input);
@@ -346,11 +346,11 @@ impl RaftThread {
             ToRaft::Snapshotted { mark, membership, record } => {
                 let manifest = Bytes::new();
                 self.node.receive(Input::SnapshotTaken { mark, membership, manifest });
-                self.prefix.snapshotted(Place { index: mark.index, record });
+                self.prefix.snapshotted(SnapshotPosition { index: mark.index, record });
                 return self.compact();
             }
             ToRaft::Held(held) => {
-                self.prefix.told(held);
+                self.prefix.on_durable_ranges(held);
                 return self.compact();
             }
             ToRaft::Message { from, bytes } => return self.hear(from, bytes),
@@ -376,7 +376,7 @@ impl RaftThread {
         self.node.receive(input);
     }
 
-    fn propose(&mut self, mut proposed: Proposed) -> Input {
+    fn propose(&mut self, mut proposed: PendingProposal) -> Input {
         self.tickets += 1;
         let ticket = self.tickets;
         let payload: Bytes = std::mem::take(&mut proposed.payload).into();
@@ -399,7 +399,7 @@ impl RaftThread {
     /// Drops what no snapshot and no history needs any more.
     fn compact(&mut self) {
         let voters = self.node.status().membership.voters;
-        if let Some(Place { index, .. }) = self.prefix.drop_to(&voters) {
+        if let Some(SnapshotPosition { index, .. }) = self.prefix.drop_to(&voters) {
             self.node.receive(Input::Compact { index: self.memory.covered(index) });
             // The log writer has gone only if the node stops.
             let _ = self.to_log.send(ToLog::Compact(index));
@@ -476,7 +476,8 @@ impl RaftThread {
             }
             Output::Send(messages) => self.send(&messages),
             Output::Proposed { ticket, mark } => {
-                if let Some(Proposed { proposal, reply, .. }) = self.proposed.remove(&ticket) {
+                if let Some(PendingProposal { proposal, reply, .. }) = self.proposed.remove(&ticket)
+                {
                     let waiter = Waiter { index: mark.index, term: mark.term, proposal, reply };
                     self.waiters.insert((mark.index, ticket), waiter);
                 }
@@ -538,7 +539,7 @@ impl RaftThread {
 
     /// Tells the node of the offer whose snapshot is here. It may need it no more: it has caught up
     /// by the log, or follows another leader.
-    fn fetched(&mut self, mark: Mark, state: Box<State>) {
+    fn fetched(&mut self, mark: LogPosition, state: Box<State>) {
         let Some(offer) = self.offer.take_if(|offer| offer.mark == mark) else { return };
         self.fetched = Some(state);
         let message = Input::Message { from: offer.from, bytes: offer.message };
@@ -550,7 +551,7 @@ impl RaftThread {
 
     /// Goes on from the snapshot that was fetched; the log begins anew behind it with what the node
     /// wants written next.
-    fn install(&mut self, mark: Mark) {
+    fn install(&mut self, mark: LogPosition) {
         let Some(state) = self.fetched.take() else {
             let why = std::io::Error::other(format!("{mark:?}"));
             stop_the_node("raft took a snapshot that is not here", &why);
@@ -559,7 +560,7 @@ impl RaftThread {
         let later = self.waiters.split_off(&(mark.index + 1, 0));
         let gone = std::mem::replace(&mut self.waiters, later);
         give_up(gone);
-        self.prefix.installed(Place { index: mark.index, record: state.chain.index });
+        self.prefix.installed(SnapshotPosition { index: mark.index, record: state.chain.index });
         let _ = self.to_apply.send(ToApply::Install(state));
         self.memory.installed(mark.index);
     }
@@ -613,13 +614,13 @@ fn give_up(waiters: BTreeMap<(u64, u64), Waiter>) {
 
 /// What the replica's refusal means to who proposed. What does not pass by itself must not look as
 /// if it did: it would be proposed again for ever.
-fn refused(reason: replica::Refusal) -> Answered {
+fn refused(reason: replica::Refusal) -> ProposalResult {
     use replica::Refusal as R;
     match reason {
         R::TooBusy => Err(ProposeError::TooBusy),
         R::NotLeader { .. } | R::Transferring | R::Halted => Err(ProposeError::NotMaster),
         // As apply says of it: it was decided for other members, or another leader.
-        R::InvalidChange(_) | R::IsLeader => Ok(Answer::Stale),
+        R::InvalidChange(_) | R::IsLeader => Ok(ApplyResult::Stale),
         R::InvalidPayload => Err(ProposeError::TooLong),
     }
 }

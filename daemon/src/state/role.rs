@@ -1,6 +1,6 @@
 //! This node's part in the cluster, as the raft thread says it.
 
-use tiebeam_executor::Office;
+use tiebeam_executor::Leadership;
 
 /// What the raft thread says of this node's part in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct Role {
 
 impl Role {
     /// What of it decides who is the master.
-    pub fn office(&self) -> Office {
-        Office { leads: self.leads, term: self.term }
+    pub fn leadership(&self) -> Leadership {
+        Leadership { leads: self.leads, term: self.term }
     }
 }

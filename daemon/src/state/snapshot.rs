@@ -6,8 +6,8 @@
 //! durable up to what State says of it.
 
 use super::raft::ToRaft;
-use crate::home::disk::DataDisk;
-use crate::state::counters::Metrics;
+use crate::local::disk::DataDisk;
+use crate::state::metrics::Metrics;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::state::Chain;
 use tiebeam_proto::report;
-use tiebeam_replica::Mark;
+use tiebeam_replica::LogPosition;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, SNAPSHOTS_KEPT, SnapshotError, SnapshotMeta, snapshot_path};
@@ -191,7 +191,7 @@ pub fn meta_of(state: &State) -> SnapshotMeta {
         state.members.values().filter(move |one| one.voter == votes).map(|one| one.raft_id)
     };
     let membership = Membership { voters: of(true).collect(), learners: of(false).collect() };
-    SnapshotMeta { mark: Mark { index: state.applied, term: state.term }, membership }
+    SnapshotMeta { mark: LogPosition { index: state.applied, term: state.term }, membership }
 }
 
 fn take(

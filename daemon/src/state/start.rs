@@ -1,16 +1,16 @@
 //! From what a data folder holds of the replicated log to running threads, and their end.
 
 use super::apply::Applier;
-use super::gathered::Gathered;
-use super::memory::is_alone;
-use super::raft::{Knobs, Outbox, RaftThread, ToRaft};
+use super::entry_cache::is_alone;
+use super::proposal_queue::ProposalQueue;
+use super::raft::{Outbox, RaftThread, RaftThreadOptions, ToRaft};
 use super::snapshot::Snapshotter;
 use super::{log_writer, or_stop};
-use crate::home::disk::{DataDisk, SystemRng};
-use crate::home::identity::Identity;
-use crate::home::settings::Settings;
-use crate::state::board::Board;
-use crate::state::counters::Metrics;
+use crate::local::disk::{DataDisk, SystemRng};
+use crate::local::identity::Identity;
+use crate::local::settings::Settings;
+use crate::state::applied::AppliedState;
+use crate::state::metrics::Metrics;
 use crate::state::proposer::{Inbox, Request, Stamp};
 use crate::state::role::Role;
 use std::path::{Path, PathBuf};
@@ -24,11 +24,11 @@ use tiebeam_core::member::RaftId;
 use tiebeam_core::proposal::Proposal;
 use tiebeam_core::snapshot::SnapshotError as StateError;
 use tiebeam_core::state::FEATURE_LEVEL;
+use tiebeam_replica::compaction::SnapshotPosition;
+use tiebeam_replica::env::Rng;
 use tiebeam_replica::log::{Log, LogSettings};
 use tiebeam_replica::node::{self as replica, Node, NodeSettings};
-use tiebeam_replica::prefix::Place;
 use tiebeam_replica::recovery::{self, RecoveryError, Start};
-use tiebeam_replica::seams::Rng;
 use tiebeam_replica::{Entry, EntryKind};
 use tiebeamd_store::history::HistoryHandle;
 use tokio::sync::watch;
@@ -71,7 +71,7 @@ pub struct Recovered {
 /// What the threads work with.
 pub struct Wiring {
     /// What the rest of the daemon sees.
-    pub board: Arc<Board>,
+    pub applied: Arc<AppliedState>,
     /// Where records go.
     pub history: HistoryHandle,
     /// Counters.
@@ -159,11 +159,12 @@ impl Recovered {
             to_raft.clone(),
             (self.state.chain, self.log.last().index),
         );
-        let snapshot = Place { index: self.state.applied, record: self.state.chain.index };
+        let snapshot =
+            SnapshotPosition { index: self.state.applied, record: self.state.chain.index };
         let applier = Applier {
             own: RaftId(self.raft_id).node(),
             state: self.state,
-            board: parts.board,
+            applied: parts.applied,
             history: parts.history,
             metrics: parts.metrics,
             stamp: parts.stamp,
@@ -175,10 +176,10 @@ impl Recovered {
         let apply_to_raft = to_raft.clone();
         let tick = Duration::from_millis(u64::from(raft.tick_ms));
         let metrics = log_metrics.clone();
-        let (gathered, applied) = (Arc::<Gathered>::default(), Arc::<AtomicU64>::default());
+        let (gathered, applied) = (Arc::<ProposalQueue>::default(), Arc::<AtomicU64>::default());
         let by_apply = applied.clone();
         let inbox = gathered.clone();
-        let knobs = Knobs { tick, floor, snapshot, alone, metrics, gathered, applied };
+        let knobs = RaftThreadOptions { tick, floor, snapshot, alone, metrics, gathered, applied };
         let (outbox, role) = (parts.outbox, parts.role);
         let threads = vec![
             thread("log", move || log_writer::run(log, &for_log, &writer_to_raft, &log_metrics))?,
@@ -215,12 +216,12 @@ pub(super) fn thread(
 /// The running threads.
 pub struct Replica {
     to_raft: Sender<ToRaft>,
-    gathered: Arc<Gathered>,
+    gathered: Arc<ProposalQueue>,
     role: watch::Receiver<Role>,
     threads: Vec<JoinHandle<()>>,
 }
 
-struct RaftInbox(Sender<ToRaft>, Arc<Gathered>);
+struct RaftInbox(Sender<ToRaft>, Arc<ProposalQueue>);
 
 impl Inbox for RaftInbox {
     fn put(&self, request: Request) -> bool {

@@ -5,8 +5,8 @@
 //! is State's to say, and State is not known here.
 
 pub mod blobs;
-pub mod crash;
-pub mod depot;
+pub mod crash_point;
 pub mod durable;
 pub mod history;
+pub mod images;
 pub mod jobfile;

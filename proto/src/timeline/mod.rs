@@ -9,14 +9,14 @@ pub mod answers;
 mod changes;
 pub mod order;
 pub mod outages;
+mod record_view;
 pub mod rows;
-mod seen;
 mod tally;
 
 pub use changes::{narrow, narrowed};
 pub use order::{Placed, in_order};
+pub use record_view::Seen;
 pub use rows::{Row, rows};
-pub use seen::Seen;
 pub use tally::Tally;
 
 use std::collections::BTreeMap;

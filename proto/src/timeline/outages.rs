@@ -140,9 +140,9 @@ impl Outage {
                 format!("{name} started{to}{why}")
             }
         };
-        let heir = self.heir.map(|(node, since)| {
+        let successor = self.heir.map(|(node, since)| {
             format!(". It was the master; {} is, since {since}", name_of(names, node))
         });
-        format!("{was}{}", heir.unwrap_or_default())
+        format!("{was}{}", successor.unwrap_or_default())
     }
 }

@@ -3,7 +3,7 @@
 //! Owns what the parser leaves open: one document, names of members, anchors and merges (`<<`),
 //! tags, and the limit on what an alias may unfold to.
 
-use super::{Content, Name, Node, Place, YamlError, likely, plain};
+use super::{Content, Name, Node, Place, YamlError, hints, plain};
 use crate::limits::{NESTING_MAX, VALUES_MAX};
 use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, StructureStyle, Tag};
 use serde_json::{Value, json};
@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
         event.map_err(|error| {
             let at = error.marker();
             let reason =
-                likely::cause(self.text, at.line()).map_or_else(|| error.info(), str::to_owned);
+                hints::cause(self.text, at.line()).map_or_else(|| error.info(), str::to_owned);
             Place { line: at.line(), column: at.col() + 1 }.error(reason)
         })
     }
@@ -217,7 +217,7 @@ fn no_comment(event: &Event<'_>, place: Place, start: bool) -> Result<(), YamlEr
     if !begins && !holds {
         return Ok(());
     }
-    Err(place.error(likely::NO_COMMENT))
+    Err(place.error(hints::NO_COMMENT))
 }
 
 fn unknown_tag(tag: &Tag, place: Place) -> YamlError {

@@ -27,7 +27,7 @@ pub trait Members {
     /// How they are written to.
     type Door: Door;
     /// The way in, for one client.
-    fn door(&self) -> Self::Door;
+    fn endpoint(&self) -> Self::Door;
     /// The leader's place.
     async fn leader(&self) -> usize;
     /// kill -9.
@@ -80,7 +80,7 @@ pub async fn of(members: &mut impl Members, kills: usize) -> Vec<Duration> {
         let (stop, successes) = (Arc::new(AtomicBool::new(false)), Successes::default());
         let writers: Vec<_> = (0..TIMEOUTS_MS.len())
             .map(|client| {
-                tokio::spawn(write(members.door(), client, stop.clone(), successes.clone()))
+                tokio::spawn(write(members.endpoint(), client, stop.clone(), successes.clone()))
             })
             .collect();
         tokio::time::sleep(SETTLE).await;
@@ -102,13 +102,13 @@ pub async fn of(members: &mut impl Members, kills: usize) -> Vec<Duration> {
 }
 
 /// One client: writes on a connection until that fails, then goes on to the next member.
-async fn write<D: Door>(door: D, client: usize, stop: Arc<AtomicBool>, successes: Successes) {
+async fn write<D: Door>(endpoint: D, client: usize, stop: Arc<AtomicBool>, successes: Successes) {
     let timeout = Duration::from_millis(TIMEOUTS_MS[client]);
     let mut nth = client;
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         nth += 1;
-        if let Some(mut connection) = door.connect(nth).await {
+        if let Some(mut connection) = endpoint.connect(nth).await {
             while !stop.load(Ordering::Relaxed) {
                 number += 1;
                 let written = D::write(&mut connection, client, number);
@@ -125,7 +125,7 @@ async fn write<D: Door>(door: D, client: usize, stop: Arc<AtomicBool>, successes
 impl Members for Nodes {
     type Door = Vec<Connector>;
 
-    fn door(&self) -> Vec<Connector> {
+    fn endpoint(&self) -> Vec<Connector> {
         self.connectors()
     }
 
@@ -157,7 +157,7 @@ impl Door for Vec<Connector> {
 impl Members for Etcd {
     type Door = tokio_rustls::TlsConnector;
 
-    fn door(&self) -> tokio_rustls::TlsConnector {
+    fn endpoint(&self) -> tokio_rustls::TlsConnector {
         self.tls()
     }
 

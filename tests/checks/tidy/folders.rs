@@ -1,6 +1,6 @@
 //! Which folder of a crate may import which.
 //!
-//! A room is what stands directly in a crate's `src`: a folder, or a file. Test code is exempt: it
+//! Only top-level modules count, which lie directly in a crate's `src`: a folder, or a file. Test code is exempt: it
 //! may put anything together.
 
 use super::rust;
@@ -8,47 +8,61 @@ use super::workspace::{self, SourceFile};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The daemon's folders, lowest first: each imports its own files and lower folders.
-const DAEMON: [&str; 9] =
-    ["home", "auth", "state", "cluster", "engine", "upkeep", "pipeline", "service", "program"];
+const DAEMON: [&str; 10] = [
+    "local",
+    "auth",
+    "state",
+    "cluster",
+    "engine",
+    "background",
+    "pipeline",
+    "controllers",
+    "service",
+    "program",
+];
+/// The command line's folders, in the same way.
+const COMMAND_LINE: [&str; 4] = ["output", "args", "session", "commands"];
 /// Two of them that do not see each other.
 const APART: [&str; 2] = ["auth", "state"];
 
 /// What of the jobs' crate every group may import; a group imports no other group.
 const SHARED_BY_JOBS: [&str; 7] = ["batch", "error", "job", "reserved", "run", "select", "world"];
+/// These groups may import `devices`.
+const BUILT_ON_DEVICES: [&str; 2] = ["firmware", "storage"];
 /// What imports all groups.
 const LIST_OF_JOBS: &str = "catalogue";
 
-/// Imports from room to room, each with the files that have it.
+/// Imports from module to module, each with the files that have it.
 type Imports = BTreeMap<(String, String), BTreeSet<String>>;
 
 fn is_test(path: &str) -> bool {
     path.contains("/tests/") || path.ends_with("/tests.rs") || path.ends_with("/fixture.rs")
 }
 
-/// The imports among the rooms of a crate, whose files begin with `src`.
+/// The imports among the modules of a crate, whose files begin with `src`.
 fn imports(src: &str, files: &[SourceFile]) -> Imports {
     let mut found = Imports::new();
     for file in files.iter().filter(|file| !is_test(&file.path)) {
         let Some(path) = file.path.strip_prefix(src) else { continue };
-        let module = path.trim_end_matches(".rs").trim_end_matches("/mod");
-        let (room, depth) = (module.split('/').next().unwrap_or(module), module.split('/').count());
-        if ["lib", "main"].contains(&room) {
+        let inner = path.trim_end_matches(".rs").trim_end_matches("/mod");
+        let (module, depth) = (inner.split('/').next().unwrap_or(inner), inner.split('/').count());
+        if ["lib", "main"].contains(&module) {
             continue;
         }
         for other in named(&rust::without_tests(&file.text), depth) {
-            if other != room {
-                let pair = (room.to_owned(), other);
+            if other != module {
+                let pair = (module.to_owned(), other);
                 found.entry(pair).or_default().insert(file.path.clone());
             }
         }
     }
-    let rooms: BTreeSet<String> = rooms(src, files);
-    // What is named at the root and is no room is an item that the root passes on.
-    found.retain(|(_, to), _| rooms.contains(to));
+    let known: BTreeSet<String> = modules(src, files);
+    // What is named at the root and is no module is an item that the root passes on.
+    found.retain(|(_, to), _| known.contains(to));
     found
 }
 
-fn rooms(src: &str, files: &[SourceFile]) -> BTreeSet<String> {
+fn modules(src: &str, files: &[SourceFile]) -> BTreeSet<String> {
     let within = files.iter().filter_map(|file| file.path.strip_prefix(src));
     let names = within.map(|path| path.split('/').next().unwrap_or(path).trim_end_matches(".rs"));
     names.filter(|name| !["lib", "main", "tests"].contains(name)).map(str::to_owned).collect()
@@ -107,21 +121,23 @@ fn daemon_may(from: &str, to: &str) -> bool {
 }
 
 fn jobs_may(from: &str, to: &str) -> bool {
-    from == LIST_OF_JOBS || (SHARED_BY_JOBS.contains(&to) && to != LIST_OF_JOBS)
+    from == LIST_OF_JOBS
+        || (to == "devices" && BUILT_ON_DEVICES.contains(&from))
+        || (SHARED_BY_JOBS.contains(&to) && to != LIST_OF_JOBS)
 }
 
-/// Rooms from which an import leads back to them.
+/// Modules from which an import leads back to them.
 fn in_circles(imports: &Imports) -> BTreeSet<String> {
     let reaches = |from: &str| {
         let (mut seen, mut waiting) = (BTreeSet::new(), vec![from.to_owned()]);
-        while let Some(room) = waiting.pop() {
-            let next = imports.keys().filter(|(here, _)| *here == room).map(|(_, to)| to.clone());
+        while let Some(module) = waiting.pop() {
+            let next = imports.keys().filter(|(here, _)| *here == module).map(|(_, to)| to.clone());
             waiting.extend(next.filter(|to| seen.insert(to.clone())));
         }
         seen
     };
-    let rooms: BTreeSet<&String> = imports.keys().map(|(from, _)| from).collect();
-    rooms.into_iter().filter(|room| reaches(room).contains(*room)).cloned().collect()
+    let modules: BTreeSet<&String> = imports.keys().map(|(from, _)| from).collect();
+    modules.into_iter().filter(|module| reaches(module).contains(*module)).cloned().collect()
 }
 
 /// The imports of a crate that its order forbids; prints what the crate looks like.
@@ -133,8 +149,8 @@ fn against(src: &str, files: &[SourceFile], may: fn(&str, &str) -> bool) -> Vec<
         .map(|((from, to), files)| format!("{from} must not import {to}: {files:?}"))
         .collect();
     println!(
-        "{src}: {} rooms, {} imports between them, {} against the order, {} rooms in circles",
-        rooms(src, files).len(),
+        "{src}: {} modules, {} imports between them, {} against the order, {} modules in circles",
+        modules(src, files).len(),
         imports.len(),
         wrong.len(),
         in_circles(&imports).len()
@@ -151,8 +167,25 @@ fn folders_import_lower_ones_only() {
 }
 
 #[test]
+fn the_command_line_has_four_folders_without_a_cycle() {
+    let within_cli = |file: &SourceFile| SourceFile {
+        path: file.path.clone(),
+        text: file.text.replace("crate::cli::", "crate::"),
+    };
+    let sources = workspace::sources();
+    let files = sources.iter().filter(|file| file.path != "client/src/cli/mod.rs");
+    let files: Vec<SourceFile> = files.map(within_cli).collect();
+    assert_eq!(modules("client/src/cli/", &files), COMMAND_LINE.map(str::to_owned).into());
+    let may_import = |from: &str, to: &str| {
+        let position = |name: &str| COMMAND_LINE.iter().position(|folder| *folder == name);
+        position(to) < position(from)
+    };
+    super::assert_none("imports against the order", against("client/src/cli/", &files, may_import));
+}
+
+#[test]
 fn no_loose_file_stands_beside_the_daemons_folders() {
-    let folders = rooms("daemon/src/", &workspace::sources());
+    let folders = modules("daemon/src/", &workspace::sources());
     let known = DAEMON.iter().map(|folder| (*folder).to_owned()).collect();
     assert_eq!(folders, known);
 }
@@ -160,23 +193,25 @@ fn no_loose_file_stands_beside_the_daemons_folders() {
 #[test]
 fn an_import_against_the_order_is_found_however_it_is_written() {
     let file = |path: &str, text: &str| SourceFile { path: path.to_owned(), text: text.to_owned() };
-    let rest = [file("x/src/service/mod.rs", ""), file("x/src/home/mod.rs", "")];
+    let rest = [file("x/src/service/mod.rs", ""), file("x/src/local/mod.rs", "")];
     for text in [
         "use crate::service::Node;",
-        "use crate::{home::clock, service::{self, Node}};",
+        "use crate::{local::clock, service::{self, Node}};",
         "fn f() { crate::service::run() }",
         "use super::super::service;",
     ] {
-        let files = [file("x/src/home/disk.rs", text)].into_iter().chain(rest.each_ref().map(copy));
+        let files =
+            [file("x/src/local/disk.rs", text)].into_iter().chain(rest.each_ref().map(copy));
         let found = against("x/src/", &files.collect::<Vec<_>>(), daemon_may);
         assert_eq!(found.len(), 1, "{text}: {found:?}");
     }
     for text in [
         "// use crate::service::Node;",
         "#[cfg(test)]\nmod tests {\n    use crate::service::Node;\n}",
-        "use super::clock;\nuse crate::home::{disk, service};",
+        "use super::clock;\nuse crate::local::{disk, service};",
     ] {
-        let files = [file("x/src/home/disk.rs", text)].into_iter().chain(rest.each_ref().map(copy));
+        let files =
+            [file("x/src/local/disk.rs", text)].into_iter().chain(rest.each_ref().map(copy));
         let found = against("x/src/", &files.collect::<Vec<_>>(), daemon_may);
         assert!(found.is_empty(), "{text}: {found:?}");
     }

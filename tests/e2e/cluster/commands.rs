@@ -295,8 +295,8 @@ fn a_long_output_outlives_the_disk_of_its_node() {
     assert_eq!(told(&cluster), long_output());
     // A spoilt copy is passed over, and one that is gone is made again on whoever joins.
     let master = cluster.master();
-    let spoilt = cluster.nodes[master].data.join("blobs").join(digest);
-    std::fs::write(&spoilt, "line 1\n").expect("its folder is there");
+    let corrupt = cluster.nodes[master].data.join("blobs").join(digest);
+    std::fs::write(&corrupt, "line 1\n").expect("its folder is there");
     assert_eq!(told(&cluster), long_output());
     cluster.output("node_remove", json!({"nid": 11 + at}));
     let options = Options::default();

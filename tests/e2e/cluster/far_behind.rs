@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::thread;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::failover::equal;
+use tiebeam_tests::failover::consistency;
 use tiebeam_tests::{Options, TestNode};
 
 /// Changes that the node misses: a snapshot is taken every 5,000 entries at least, and the log is
@@ -66,6 +66,7 @@ fn a_node_that_missed_everything_catches_up_with_a_whole_history() {
         let result = node.call(&node.admin(), "job_result", json!([id])).expect("it knows the job");
         assert_eq!(result["result_revision"], known["result_revision"], "{result}");
     }
-    let compared = equal::stop_and_compare(&mut cluster).expect("they come to the same index");
+    let compared =
+        consistency::stop_and_compare(&mut cluster).expect("they come to the same index");
     assert_eq!(compared.findings, Vec::<String>::new());
 }

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 use std::time::Instant;
 use tiebeam_testkit::{PATIENCE, eventually};
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::failover::equal;
+use tiebeam_tests::failover::consistency;
 use tiebeam_tests::{Login, Options, TestNode};
 
-fn seats(cluster: &TestCluster) -> Value {
+fn roles(cluster: &TestCluster) -> Value {
     cluster.output("cluster_info", json!({}))["members"].clone()
 }
 
@@ -28,7 +28,7 @@ fn a_cluster_grows_to_five_and_shrinks_to_three() {
     }
     let learners = json!({"11": "voter", "12": "voter", "13": "voter",
                           "14": "learner", "15": "learner"});
-    assert_eq!(seats(&cluster), learners);
+    assert_eq!(roles(&cluster), learners);
     for node in [14, 15] {
         cluster.output("node_promote", json!({"nid": node}));
     }
@@ -52,9 +52,10 @@ fn a_cluster_grows_to_five_and_shrinks_to_three() {
         assert!(info["result"]["result_revision"].is_number(), "{info}");
     }
     set(&cluster, "without 11 and 12");
-    assert_eq!(seats(&cluster), json!({"13": "voter", "14": "voter", "15": "voter"}));
+    assert_eq!(roles(&cluster), json!({"13": "voter", "14": "voter", "15": "voter"}));
     cluster.nodes.drain(..2);
-    let compared = equal::stop_and_compare(&mut cluster).expect("they come to the same index");
+    let compared =
+        consistency::stop_and_compare(&mut cluster).expect("they come to the same index");
     assert_eq!(compared.findings, Vec::<String>::new());
 }
 
@@ -76,7 +77,8 @@ fn a_member_is_swapped_and_the_removed_one_says_that_it_is_none() {
     removed.begin();
     is_out(&removed);
     set(&cluster, "much later");
-    let compared = equal::stop_and_compare(&mut cluster).expect("they come to the same index");
+    let compared =
+        consistency::stop_and_compare(&mut cluster).expect("they come to the same index");
     assert_eq!(compared.findings, Vec::<String>::new());
 }
 
@@ -122,7 +124,8 @@ fn removals_go_on_under_the_next_master() {
             regrow(&mut cluster, 16 + 2 * round as u32, &options);
         }
     }
-    let compared = equal::stop_and_compare(&mut cluster).expect("they come to the same index");
+    let compared =
+        consistency::stop_and_compare(&mut cluster).expect("they come to the same index");
     assert_eq!(compared.findings, Vec::<String>::new());
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tiebeam_proto::limits::BATCH_MAX;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::failover::equal;
+use tiebeam_tests::failover::consistency;
 use tiebeam_tests::{Options, TestNode};
 
 /// How long the node stands still.
@@ -108,7 +108,8 @@ fn nobody_waits_for_a_node_that_stands_still_and_every_record_names_it() {
         let result = cluster.exec("config_set", json!({"path": "app/last", "value": "all"}));
         result["result_nodes_pending"].as_array().is_none_or(Vec::is_empty).then_some(())
     });
-    let compared = equal::stop_and_compare(&mut cluster).expect("they come to the same index");
+    let compared =
+        consistency::stop_and_compare(&mut cluster).expect("they come to the same index");
     assert_eq!(compared.findings, Vec::<String>::new());
 }
 

@@ -5,11 +5,11 @@ use std::fs::read_to_string;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Options, TestNode};
-use tiebeamd::home::ca::{self, Authority};
-use tiebeamd::home::certificate::{Summary, summaries_from_pem};
-use tiebeamd::home::clock::wall_now as now;
-use tiebeamd::home::identity::Identity;
-use tiebeamd::home::secret::Secret;
+use tiebeamd::local::ca::{self, Authority};
+use tiebeamd::local::certificate::{Summary, summaries_from_pem};
+use tiebeamd::local::clock::wall_now as now;
+use tiebeamd::local::identity::Identity;
+use tiebeamd::local::secret::Secret;
 
 const DAY_US: i64 = 86_400 * 1_000_000;
 

@@ -6,11 +6,11 @@ use std::path::Path;
 use tiebeam_core::Path as At;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::failover::equal;
+use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
 use tiebeam_tests::{Login, Options, TestNode, run};
-use tiebeamd::home::keys::Keys;
-use tiebeamd::program::kept::Kept;
+use tiebeamd::local::keys::Keys;
+use tiebeamd::program::offline_state::OfflineState;
 
 fn newest(node: &TestNode) -> u32 {
     Keys::load(&node.data).map_or(0, |keys| keys.cluster.newest())
@@ -24,7 +24,7 @@ fn set_secret(cluster: &TestCluster, name: &str) {
 
 /// The number of the key that seals `app/NAME` in a stopped node's State, and what it opens to.
 fn opened(data: &Path, name: &str) -> (u32, String) {
-    let state = Kept::read(data).expect("a folder").everything().expect("a State").state;
+    let state = OfflineState::read(data).expect("a folder").everything().expect("a State").state;
     let at = At::parse("app/s").expect("a path").child(name);
     let sealed = state.config.get(&at).expect("it is there").to_sealed_value();
     let sealed = tiebeam_core::tree::sealed_text(&sealed).expect("it is sealed").to_owned();
@@ -84,7 +84,7 @@ fn a_removed_node_leaves_a_new_key_behind() {
     let master = cluster.nodes[cluster.master()].address.to_string();
     let refused = run(join.args(["--master", &master]), &text);
     assert!(refused.code != 0 && refused.err.contains("the token is wrong"), "{}", refused.err);
-    equal::same_index(&cluster.nodes).expect("they come to the same index");
+    consistency::same_index(&cluster.nodes).expect("they come to the same index");
     for node in &mut cluster.nodes {
         assert_eq!(node.terminate(), 0);
         let data = &node.data;

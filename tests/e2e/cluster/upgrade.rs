@@ -7,7 +7,7 @@ use std::time::Duration;
 use tiebeam_core::state::FEATURE_LEVEL;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::failover::equal;
+use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::{command_of, next_program};
 use tiebeam_tests::{Options, TestNode, run};
 
@@ -71,7 +71,7 @@ fn the_level_rises_when_the_last_member_is_upgraded() {
             cluster.nodes[at].run();
         }
     }
-    let before = equal::same_index(&cluster.nodes[..2]).expect("two that run");
+    let before = consistency::same_index(&cluster.nodes[..2]).expect("two that run");
     cluster.nodes[2].run();
     eventually("the level rises", || (level(&cluster) == NEXT).then_some(()));
     assert_ne!(set_old_name(&cluster, 9), 0, "a rule of the new level");
@@ -80,7 +80,7 @@ fn the_level_rises_when_the_last_member_is_upgraded() {
     eventually("every node has the new job", || {
         cluster.nodes.iter().all(lists_the_new_job).then_some(())
     });
-    let after = equal::same_index(&cluster.nodes).expect("all run");
+    let after = consistency::same_index(&cluster.nodes).expect("all run");
     for node in &mut cluster.nodes {
         assert_eq!(node.terminate(), 0);
     }

@@ -8,7 +8,7 @@ use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode};
 
 /// A door of HTTP, and the status for somebody in and somebody out.
-struct HttpDoor {
+struct HttpEndpoint {
     method: &'static str,
     path: &'static str,
     status: fn(Rank) -> u16,
@@ -54,54 +54,54 @@ fn looking(rank: Rank) -> u16 {
     missing(monitoring(rank))
 }
 
-const DOORS: [HttpDoor; 34] = [
-    HttpDoor { method: "POST", path: "/", status: login },
-    HttpDoor { method: "POST", path: "/rpc2", status: login },
-    HttpDoor { method: "POST", path: "/RPC2", status: login },
-    HttpDoor { method: "POST", path: "/rpc", status: login },
-    HttpDoor { method: "POST", path: "/rest", status: login },
-    HttpDoor { method: "GET", path: "/metrics", status: monitoring },
-    HttpDoor { method: "GET", path: "/api/v1/status", status: monitoring },
-    HttpDoor { method: "GET", path: "/api/v1/group-list", status: monitoring },
-    HttpDoor { method: "GET", path: "/api/v1/openapi.json", status: login },
-    HttpDoor { method: "POST", path: "/api/v1/status", status: |_| 405 },
-    HttpDoor {
+const ENDPOINTS: [HttpEndpoint; 34] = [
+    HttpEndpoint { method: "POST", path: "/", status: login },
+    HttpEndpoint { method: "POST", path: "/rpc2", status: login },
+    HttpEndpoint { method: "POST", path: "/RPC2", status: login },
+    HttpEndpoint { method: "POST", path: "/rpc", status: login },
+    HttpEndpoint { method: "POST", path: "/rest", status: login },
+    HttpEndpoint { method: "GET", path: "/metrics", status: monitoring },
+    HttpEndpoint { method: "GET", path: "/api/v1/status", status: monitoring },
+    HttpEndpoint { method: "GET", path: "/api/v1/group-list", status: monitoring },
+    HttpEndpoint { method: "GET", path: "/api/v1/openapi.json", status: login },
+    HttpEndpoint { method: "POST", path: "/api/v1/status", status: |_| 405 },
+    HttpEndpoint {
         method: "POST",
         path: "/api/v1/jobs?tc_worker_id=a&task_name=ping",
         status: looking,
     },
-    HttpDoor {
+    HttpEndpoint {
         method: "POST",
         path: "/api/v1/jobs?tc_worker_id=a&task_name=ipmi_on",
         status: acting,
     },
-    HttpDoor { method: "POST", path: "/api/v1/reboot?h=a", status: acting },
-    HttpDoor { method: "POST", path: "/api/v2/reboot?h=a", status: acting },
-    HttpDoor { method: "POST", path: "/api/v1/advice?h=a&rule=b", status: looking },
-    HttpDoor {
+    HttpEndpoint { method: "POST", path: "/api/v1/reboot?h=a", status: acting },
+    HttpEndpoint { method: "POST", path: "/api/v2/reboot?h=a", status: acting },
+    HttpEndpoint { method: "POST", path: "/api/v1/advice?h=a&rule=b", status: looking },
+    HttpEndpoint {
         method: "DELETE",
         path: "/api/v1/jobs/11.9999",
         status: |rank| missing(login(rank)),
     },
-    HttpDoor { method: "GET", path: "/api/v1/reboot?h=a", status: |_| 405 },
-    HttpDoor { method: "GET", path: "/master", status: |_| 200 },
-    HttpDoor { method: "GET", path: "/master?info_type=name", status: |_| 200 },
-    HttpDoor { method: "GET", path: "/is_master", status: |_| 200 },
-    HttpDoor { method: "GET", path: "/health/live", status: |_| 200 },
-    HttpDoor { method: "GET", path: "/health/ready", status: |_| 200 },
+    HttpEndpoint { method: "GET", path: "/api/v1/reboot?h=a", status: |_| 405 },
+    HttpEndpoint { method: "GET", path: "/master", status: |_| 200 },
+    HttpEndpoint { method: "GET", path: "/master?info_type=name", status: |_| 200 },
+    HttpEndpoint { method: "GET", path: "/is_master", status: |_| 200 },
+    HttpEndpoint { method: "GET", path: "/health/live", status: |_| 200 },
+    HttpEndpoint { method: "GET", path: "/health/ready", status: |_| 200 },
     // Open to everybody: what opens it is a token in the body, and a call is none.
-    HttpDoor { method: "POST", path: "/join", status: |_| 400 },
-    HttpDoor { method: "GET", path: "/join", status: |_| 405 },
-    HttpDoor { method: "GET", path: "/ws", status: no_upgrade },
-    HttpDoor { method: "GET", path: "/", status: |_| 405 },
-    HttpDoor { method: "GET", path: "/rest", status: |_| 405 },
-    HttpDoor { method: "PUT", path: "/rpc2", status: |_| 405 },
-    HttpDoor { method: "POST", path: "/metrics", status: |_| 405 },
-    HttpDoor { method: "POST", path: "/ws", status: |_| 405 },
-    HttpDoor { method: "POST", path: "/master", status: |_| 405 },
-    HttpDoor { method: "GET", path: "/health", status: |_| 404 },
-    HttpDoor { method: "GET", path: "/../keys/ca.key", status: |_| 404 },
-    HttpDoor { method: "POST", path: "/RPC", status: |_| 404 },
+    HttpEndpoint { method: "POST", path: "/join", status: |_| 400 },
+    HttpEndpoint { method: "GET", path: "/join", status: |_| 405 },
+    HttpEndpoint { method: "GET", path: "/ws", status: no_upgrade },
+    HttpEndpoint { method: "GET", path: "/", status: |_| 405 },
+    HttpEndpoint { method: "GET", path: "/rest", status: |_| 405 },
+    HttpEndpoint { method: "PUT", path: "/rpc2", status: |_| 405 },
+    HttpEndpoint { method: "POST", path: "/metrics", status: |_| 405 },
+    HttpEndpoint { method: "POST", path: "/ws", status: |_| 405 },
+    HttpEndpoint { method: "POST", path: "/master", status: |_| 405 },
+    HttpEndpoint { method: "GET", path: "/health", status: |_| 404 },
+    HttpEndpoint { method: "GET", path: "/../keys/ca.key", status: |_| 404 },
+    HttpEndpoint { method: "POST", path: "/RPC", status: |_| 404 },
 ];
 
 #[test]
@@ -111,7 +111,7 @@ fn every_http_door_for_every_person() {
     let mut wrong = Vec::new();
     for person in &crowd.people {
         let mut line = format!("{:>11} ", person.title);
-        for HttpDoor { method, path, status } in &DOORS {
+        for HttpEndpoint { method, path, status } in &ENDPOINTS {
             let mut wire = person.connect().expect("a connection");
             let body = if path.starts_with("/api/") { "" } else { &body };
             let reply = wire.request(method, path, &person.login, &[], body.as_bytes());
@@ -137,8 +137,9 @@ fn every_http_door_for_every_person() {
 fn peers_only(node: &TestNode) {
     let (chain, key) = super::principals::user_certificate(node, "u_exausers");
     for own in [None, Some(Certificate { chain: &chain, key: &key })] {
-        let door = Door::new(node.address, &node.ca_file, "tiebeam-peer/1", own).expect("a door");
-        let answered = door.open().and_then(|mut wire| {
+        let endpoint =
+            Door::new(node.address, &node.ca_file, "tiebeam-peer/1", own).expect("a door");
+        let answered = endpoint.open().and_then(|mut wire| {
             wire.request("POST", "/", &node.admin(), &[], b"{}").map(|reply| reply.status)
         });
         assert!(answered.is_err(), "{answered:?}");

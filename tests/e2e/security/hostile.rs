@@ -34,7 +34,7 @@ fn node() -> TestNode {
     TestNode::start(Options::default().set("log.level", "debug"))
 }
 
-fn door(node: &TestNode) -> Door {
+fn endpoint(node: &TestNode) -> Door {
     Door::new(node.address, &node.ca_file, "http/1.1", None).expect("a door")
 }
 
@@ -176,7 +176,7 @@ fn a_body_over_the_limit_is_413_and_nobody_is_asked_twice() {
 #[test]
 fn plain_http_foreign_origins_and_foreign_hosts_are_turned_away() {
     let mut node = node();
-    let mut tcp = door(&node).tcp().expect("a connection");
+    let mut tcp = endpoint(&node).tcp().expect("a connection");
     tcp.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").expect("it is open");
     let mut hint = String::new();
     tcp.read_to_string(&mut hint).expect("an answer, then its end");
@@ -265,7 +265,7 @@ fn broken_heads_and_logins_are_refused() {
     ];
     for value in values {
         let headers = [("Authorization", value)];
-        let reply = door(&node)
+        let reply = endpoint(&node)
             .entered_from(super::principals::new_network())
             .open()
             .and_then(|mut wire| wire.request("POST", "/", &Login::None, &headers, b"{}"));
@@ -273,7 +273,7 @@ fn broken_heads_and_logins_are_refused() {
     }
     for user in POISON.iter().chain(&["", "root:", "ADMIN", "admin "]) {
         let login = Login::basic(user, &node.password);
-        let wire = door(&node).entered_from(super::principals::new_network()).open();
+        let wire = endpoint(&node).entered_from(super::principals::new_network()).open();
         let reply = wire.and_then(|mut wire| wire.request("POST", "/", &login, &[], b"{}"));
         assert_eq!(reply.expect("an answer").status, 401, "{user:?}");
     }

@@ -16,13 +16,13 @@ const REFUSED_WITHIN: Duration = Duration::from_secs(8);
 /// The slow-down of the fourth failure in a row, less what a clock may differ.
 const SLOWED: Duration = Duration::from_millis(1700);
 
-fn door(node: &TestNode) -> Door {
+fn endpoint(node: &TestNode) -> Door {
     Door::new(node.address, &node.ca_file, "http/1.1", None).expect("a door")
 }
 
 /// The status of a call with this login from this address, and how long it took.
-fn knock(door: &Door, source: Ipv4Addr, login: &Login) -> (u16, Duration) {
-    let mut wire = door.entered_from(source).open().expect("a connection");
+fn knock(endpoint: &Door, source: Ipv4Addr, login: &Login) -> (u16, Duration) {
+    let mut wire = endpoint.entered_from(source).open().expect("a connection");
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_state"}).to_string();
     let began = Instant::now();
     let reply = wire.request("POST", "/", login, &[], body.as_bytes()).expect("an answer");
@@ -31,10 +31,10 @@ fn knock(door: &Door, source: Ipv4Addr, login: &Login) -> (u16, Duration) {
 
 /// As [`knock`], from networks that were not used before, and again while too many logins wait to
 /// be verified: that is 503 and says nothing about this one.
-fn knock_until_heard(door: &Door, login: &Login) -> (u16, Duration) {
+fn knock_until_heard(endpoint: &Door, login: &Login) -> (u16, Duration) {
     let began = Instant::now();
     loop {
-        let (status, _) = knock(door, new_network(), login);
+        let (status, _) = knock(endpoint, new_network(), login);
         if status != 503 || began.elapsed() > REFUSED_WITHIN {
             return (status, began.elapsed());
         }
@@ -42,7 +42,7 @@ fn knock_until_heard(door: &Door, login: &Login) -> (u16, Duration) {
 }
 
 fn is_in(node: &TestNode, login: &Login) -> bool {
-    knock(&door(node), new_network(), login).0 == 200
+    knock(&endpoint(node), new_network(), login).0 == 200
 }
 
 /// The audit records that `admin` is shown: their words and users.
@@ -90,11 +90,11 @@ fn check_collected(node: &TestNode, user: &str, source: Ipv4Addr, failures: u64)
 #[test]
 fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
     let mut node = TestNode::start(Options::default());
-    let door = door(&node);
+    let endpoint = endpoint(&node);
     let (wrong, guesser) = (Login::basic("admin", "a-guess-that-is-wrong"), new_network());
     let slow: Vec<Duration> = (0..4)
         .map(|_| {
-            let (status, took) = knock(&door, guesser, &wrong);
+            let (status, took) = knock(&endpoint, guesser, &wrong);
             assert_eq!(status, 401);
             assert!(took < REFUSED_WITHIN, "{took:?}");
             took
@@ -105,14 +105,14 @@ fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
     std::thread::scope(|scope| {
         let burst: Vec<_> = (0..64)
             .map(|number| {
-                let (door, guess) = (&door, format!("guess-number-{number}"));
-                scope.spawn(move || knock(door, guesser, &Login::basic("admin", &guess)))
+                let (endpoint, guess) = (&endpoint, format!("guess-number-{number}"));
+                scope.spawn(move || knock(endpoint, guesser, &Login::basic("admin", &guess)))
             })
             .collect();
         std::thread::sleep(Duration::from_millis(100));
         // From elsewhere the right password is right, at once and all the time.
         for _ in 0..3 {
-            let (status, took) = knock_until_heard(&door, &node.admin());
+            let (status, took) = knock_until_heard(&endpoint, &node.admin());
             assert_eq!(status, 200);
             assert!(took < REFUSED_WITHIN, "{took:?}");
         }
@@ -124,7 +124,7 @@ fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
         }
     });
     // And from the guesser's own network, once it is quiet there.
-    assert_eq!(knock(&door, guesser, &node.admin()).0, 200);
+    assert_eq!(knock(&endpoint, guesser, &node.admin()).0, 200);
     assert_eq!(node.terminate(), 0);
     check_collected(&node, "admin", guesser, failures);
 }
@@ -136,7 +136,7 @@ fn who_is_not_there_looks_like_who_mistyped() {
     node.output("user_create", json!({"username": "nopass", "userid": 3002, "group": "exausers"}));
     node.output("user_modify", json!({"username": "alice", "login_enabled": false}));
     let ask = |login: &Login| {
-        let mut wire = door(&node).entered_from(new_network()).open().expect("a connection");
+        let mut wire = endpoint(&node).entered_from(new_network()).open().expect("a connection");
         let reply = wire.request("POST", "/", login, &[], b"{}").expect("an answer");
         let headers: Vec<_> =
             reply.headers.iter().filter(|(name, _)| name != "date").cloned().collect();
@@ -165,7 +165,7 @@ fn the_first_password_is_set_once_with_the_secret() {
     let init = |secret: &str, password: &str| {
         let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_init",
                           "params": ["dora", secret, password]});
-        let mut wire = door(&node).entered_from(new_network()).open().expect("a connection");
+        let mut wire = endpoint(&node).entered_from(new_network()).open().expect("a connection");
         let reply = wire.request("POST", "/", &Login::None, &[], body.to_string().as_bytes());
         let reply = reply.expect("an answer");
         match reply.status {

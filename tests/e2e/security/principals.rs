@@ -16,9 +16,9 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::raw_connection::Door;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode, Wire, need};
-use tiebeamd::home::ca::{self, Authority};
-use tiebeamd::home::identity::Identity;
-use tiebeamd::home::keys::{self, Keys};
+use tiebeamd::local::ca::{self, Authority};
+use tiebeamd::local::identity::Identity;
+use tiebeamd::local::keys::{self, Keys};
 
 /// An operating system user who is no user of the cluster: `nobody`.
 const STRANGER: u32 = 65534;
@@ -90,8 +90,8 @@ impl Person {
     /// A connection of this person.
     pub(super) fn connect(&self) -> io::Result<Wire> {
         match &self.way {
-            Way::Tls(door) if self.moves => door.entered_from(new_network()).open(),
-            Way::Tls(door) => door.open(),
+            Way::Tls(endpoint) if self.moves => endpoint.entered_from(new_network()).open(),
+            Way::Tls(endpoint) => endpoint.open(),
             Way::Unix(socket) => Wire::unix(socket),
             Way::Relay(address) => Wire::plain(*address),
         }
@@ -148,7 +148,7 @@ impl Crowd {
 
 /// Makes everybody on `node`, the master; they come to `front`.
 fn gather_before(node: &TestNode, front: &TestNode) -> (Vec<Person>, Option<Relay>) {
-    let door = Door::new(front.address, &front.ca_file, "http/1.1", None).expect("a door");
+    let endpoint = Door::new(front.address, &front.ca_file, "http/1.1", None).expect("a door");
     let names: Vec<&str> = BUILT_IN_GROUPS.iter().map(|(name, _)| *name).collect();
     let titles: Vec<&str> = GROUPS.iter().map(|(title, _, _)| *title).collect();
     assert_eq!(titles, names, "each default group has its user here");
@@ -159,7 +159,7 @@ fn gather_before(node: &TestNode, front: &TestNode) -> (Vec<Person>, Option<Rela
         rank,
         login,
         moves: false,
-        way: Way::Tls(door.clone()),
+        way: Way::Tls(endpoint.clone()),
     };
     let mut people = vec![person("none", "", Rank::NoLogin, Login::None)];
     let wrong = Login::basic("admin", "this-is-not-the-password");
@@ -182,7 +182,7 @@ fn gather_before(node: &TestNode, front: &TestNode) -> (Vec<Person>, Option<Rela
     }
     let token = token(node, "u_exaadm", 3600);
     people.push(person("bearer", "u_exaadm", Rank::Administrator, Login::Bearer(token)));
-    people.extend(holders(node, front, &door));
+    people.extend(holders(node, front, &endpoint));
     if has_root {
         let way = Way::Unix(front.socket());
         people.push(Person { way, ..person("unix:0", "root", Rank::Root, Login::None) });
@@ -224,7 +224,7 @@ fn dead_logins(node: &TestNode) -> impl Iterator<Item = (&'static str, Login)> {
 }
 
 /// Who comes with a certificate: a node, whom it logs in as nobody, and a user.
-fn holders(node: &TestNode, front: &TestNode, door: &Door) -> Vec<Person> {
+fn holders(node: &TestNode, front: &TestNode, endpoint: &Door) -> Vec<Person> {
     let changes = json!({"ssl": {"cert_verify": "optional"}});
     node.output("general_settings", json!({"changes": changes}));
     let keys = Keys::load(&front.data).expect("the node's keys");
@@ -235,8 +235,8 @@ fn holders(node: &TestNode, front: &TestNode, door: &Door) -> Vec<Person> {
     let (user_chain, user_key) = user_certificate(node, "u_exausers");
     let person = |title, user, rank, chain: &str, key: &str| {
         let own = Some(Certificate { chain, key });
-        let door = Door::new(door.address, &node.ca_file, "http/1.1", own).expect("a door");
-        let way = Way::Tls(door);
+        let endpoint = Door::new(endpoint.address, &node.ca_file, "http/1.1", own).expect("a door");
+        let way = Way::Tls(endpoint);
         Person { title, user, rank, login: Login::None, moves: false, way }
     };
     let by_node = person("node cert", "", Rank::BadLogin, &node_chain, node_key);

@@ -82,10 +82,10 @@ fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_told_of() {
     site.run(other);
     set(&site, 3);
     // Ten years ahead, it tells what happened when.
-    let story = happened(&site.cluster, json!({}));
+    let answer = happened(&site.cluster, json!({}));
     let sets = ["1 (new)", "1 → 2", "2 → 3"].map(|text| ["admin", "config_set", text]);
-    story.has(&[&sets[0], &sets[1], &sets[2]]);
-    assert!(sets[1..].iter().all(|set| story.once(set)["off_s"].is_i64()), "{story}");
+    answer.has(&[&sets[0], &sets[1], &sets[2]]);
+    assert!(sets[1..].iter().all(|set| answer.once(set)["off_s"].is_i64()), "{answer}");
     // The clock is put right.
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
     shift(&mut site.cluster.nodes[place], "");

@@ -94,10 +94,10 @@ fn a_follower_whose_sync_fails_ends_and_the_others_go_on() {
     lead(&site.cluster, 3 - master - follower);
     let failed = name(follower);
     let (stopped, started) = ([failed, "stopped", "sync"], [failed, "started", "failed"]);
-    let story = told(&site.cluster, json!({"about": failed}), &[&stopped, &started]);
-    story.has(&[&stopped, &started]);
-    story.once(&stopped);
-    story.answers(&[failed, "was away", "Input/output error"]);
+    let answer = told(&site.cluster, json!({"about": failed}), &[&stopped, &started]);
+    answer.has(&[&stopped, &started]);
+    answer.once(&stopped);
+    answer.answers(&[failed, "was away", "Input/output error"]);
     site.compare();
 }
 
@@ -118,13 +118,13 @@ fn a_master_whose_sync_fails_ends_and_another_one_leads() {
     site.run(master);
     load.end("EIO under the master");
     // Only now: the load takes any job that is not its own for a fault.
-    let (failed, heir) = (name(master), name(next));
-    let (stopped, new) = ([failed, "stopped", "sync"], [heir, "master", failed, "sync"]);
-    let story = told(&site.cluster, json!({"about": failed}), &[&stopped, &new]);
+    let (failed, successor) = (name(master), name(next));
+    let (stopped, new) = ([failed, "stopped", "sync"], [successor, "master", failed, "sync"]);
+    let answer = told(&site.cluster, json!({"about": failed}), &[&stopped, &new]);
     // The master hands over as it fails, so its heir may lead a moment before the process ends.
-    story.has(&[&stopped]);
-    story.has(&[&new]);
-    story.answers(&[failed, "Input/output error", "It was the master", heir]);
+    answer.has(&[&stopped]);
+    answer.has(&[&new]);
+    answer.answers(&[failed, "Input/output error", "It was the master", successor]);
     site.compare();
 }
 

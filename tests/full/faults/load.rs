@@ -10,7 +10,7 @@ use tiebeam_tests::crash::Dice;
 use tiebeam_tests::crash::ledger::Ledger;
 use tiebeam_tests::crash::load::{Call, Writer};
 use tiebeam_tests::crash::rpc::{Login, Rpc, Waits};
-use tiebeam_tests::failover::pulse::Pulse;
+use tiebeam_tests::failover::downtime::Pulse;
 use tiebeam_tests::failover::writer::{Roamer, waits};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::{TestCluster, says_master};
-use tiebeam_tests::failover::equal;
+use tiebeam_tests::failover::consistency;
 use tiebeam_tests::net::Net;
 use tiebeam_tests::{Login, Options, Reply, TestNode, Wire};
 
@@ -111,7 +111,7 @@ impl Site {
     /// Stops all nodes: they hold the same.
     #[track_caller]
     fn compare(&mut self) {
-        let compared = equal::stop_and_compare(&mut self.cluster);
+        let compared = consistency::stop_and_compare(&mut self.cluster);
         let compared = compared.expect("they come to the same index");
         assert_eq!(compared.findings, Vec::<String>::new());
         println!("equal on all nodes: {}", compared.digest.replace('\n', " "));

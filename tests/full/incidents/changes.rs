@@ -26,10 +26,10 @@ fn a_value_is_changed_three_times_taken_back_and_changed_by_two_at_once() {
     let made = [set(0, first), set(1, second), set(0, third)];
     let ids = made.each_ref().map(id_of);
     let undo = cluster.exec("config_undo", json!({"revision": made[2]["result_revision"]}));
-    let story = happened(&cluster, json!({"about": PATH}));
+    let answer = happened(&cluster, json!({"about": PATH}));
     let (now, before) = (format!("{second} since"), format!("Before that {third}"));
-    story.answers(&[&now, "admin", &id_of(&undo), &before, one, &ids[2], &why]);
-    story.has(&[
+    answer.answers(&[&now, "admin", &id_of(&undo), &before, one, &ids[2], &why]);
+    answer.has(&[
         &[one, "config_set", &ids[0], &why],
         &[other, "config_set", &ids[1], &format!("{first} → {second}")],
         &[one, "config_set", &ids[2], &format!("{second} → {third}")],
@@ -41,10 +41,10 @@ fn a_value_is_changed_three_times_taken_back_and_changed_by_two_at_once() {
     });
     both.sort_by_key(|(_, result)| result["result_revision"].as_u64());
     let [(loser, lost), (winner, won)] = both.map(|(who, result)| (who, id_of(&result)));
-    let story = happened(&cluster, json!({"about": PATH}));
-    story.answers(&[winner, &won, "Before that", loser, &lost]);
-    for story in [story, happened(&cluster, json!({}))] {
-        story.has(&[&[loser, "config_set", &lost], &[winner, "config_set", &won]]);
+    let answer = happened(&cluster, json!({"about": PATH}));
+    answer.answers(&[winner, &won, "Before that", loser, &lost]);
+    for answer in [answer, happened(&cluster, json!({}))] {
+        answer.has(&[&[loser, "config_set", &lost], &[winner, "config_set", &won]]);
     }
 }
 
@@ -54,8 +54,8 @@ fn a_question_about_the_past_gets_the_value_of_then() {
     change(&cluster, "first");
     let (id, until) = (change(&cluster, "second"), wall_now());
     change(&cluster, "third");
-    let story = happened(&cluster, json!({"about": "app/step", "until": until}));
-    story.answers(&["second since", &id, "Before that first"]);
+    let answer = happened(&cluster, json!({"about": "app/step", "until": until}));
+    answer.answers(&["second since", &id, "Before that first"]);
 }
 
 #[test]
@@ -69,11 +69,11 @@ fn a_job_fails_after_a_change_of_what_it_uses() {
     change(&cluster, "unrelated");
     let cause = id_of(&exec(&cluster, &login, "user_delete", json!({"username": gone}), "left us"));
     let failed = modify();
-    let story = happened(&cluster, json!({"about": failed}));
-    story.answers(&["user_modify", gone, "It worked last at", &worked]);
-    story.mentions(&["Changed since", &format!("users/{gone} removed"), who, &cause, "left us"]);
-    story.has(&[&[who, "user_delete", &cause], &["admin", "user_modify", &failed]]);
-    assert_eq!(story.answers.len(), 2, "no other change is blamed: {story}");
+    let answer = happened(&cluster, json!({"about": failed}));
+    answer.answers(&["user_modify", gone, "It worked last at", &worked]);
+    answer.mentions(&["Changed since", &format!("users/{gone} removed"), who, &cause, "left us"]);
+    answer.has(&[&[who, "user_delete", &cause], &["admin", "user_modify", &failed]]);
+    assert_eq!(answer.answers.len(), 2, "no other change is blamed: {answer}");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_job_that_still_runs_is_named_to_those_who_may_see_it() {
     let mut cluster = TestCluster::start(1, &options());
     let login = cluster.nodes[0].user("alice", 2001, "exaadm");
     let stranger = cluster.nodes[0].user("bob", 2002, "exausers");
-    let names_it = |story: Story| story.to_string().contains("Still running");
+    let names_it = |answer: Story| answer.to_string().contains("Still running");
     during_a_job(&mut cluster, (&login, 0), |cluster| {
         for params in [json!({}), json!({"about": "n11"}), json!({"about": "alice"})] {
             happened(cluster, params).mentions(&["Still running: command_run", "since", "alice"]);
@@ -130,13 +130,13 @@ fn a_user_who_sees_only_his_own_jobs_learns_nothing_else_and_nothing_false() {
     let about = |about: &str| ask(json!({"about": about}));
     Story::of(&ask(json!({}))).once(&[who, "config_set", &own]);
     let subjects = [PATH, "n11", who, &format!("user:{other}"), &own].map(about);
-    for story in subjects.iter().chain([&ask(json!({}))]).map(Story::of) {
-        assert!(story.rows.iter().all(|row| row["job"] == own), "{story}");
-        assert!(!story.to_string().contains("canary"), "{story}");
+    for answer in subjects.iter().chain([&ask(json!({}))]).map(Story::of) {
+        assert!(answer.rows.iter().all(|row| row["job"] == own), "{answer}");
+        assert!(!answer.to_string().contains("canary"), "{answer}");
     }
     let refusal = |text: &str| about(text)["result_desc"].to_string().replace(text, "");
     assert_eq!(refusal(&foreign), refusal("11.99999"), "whether a job exists");
     assert_eq!(refusal(other), refusal(nobody), "whether a user exists");
-    let story = Story::of(&about(PATH));
-    assert!(!story.answers[0].starts_with("nothing"), "the path has a value: {story}");
+    let answer = Story::of(&about(PATH));
+    assert!(!answer.answers[0].starts_with("nothing"), "the path has a value: {answer}");
 }

@@ -52,14 +52,14 @@ fn lies_between(row: &Value, (from, to): (Time, Time)) -> bool {
 
 /// The changes are there in their order, at their true times, and say how far the clock was off.
 #[track_caller]
-fn has_true_times(story: &Story, made: &[Made]) {
-    let rows = story.all(&["admin", "config_set"]);
-    assert_eq!(rows.len(), made.len(), "{story}");
+fn has_true_times(answer: &Story, made: &[Made]) {
+    let rows = answer.all(&["admin", "config_set"]);
+    assert_eq!(rows.len(), made.len(), "{answer}");
     for (row, made) in rows.into_iter().zip(made) {
-        assert_eq!(row["job"], made.id, "{story}");
-        assert!(lies_between(row, made.between), "{} at {}: {story}", made.id, made.between.0);
+        assert_eq!(row["job"], made.id, "{answer}");
+        assert!(lies_between(row, made.between), "{} at {}: {answer}", made.id, made.between.0);
         let off_s = row["off_s"].as_i64().unwrap_or(0);
-        assert!((off_s - made.ahead_s).abs() < SLACK_S, "{}: {story}", made.id);
+        assert!((off_s - made.ahead_s).abs() < SLACK_S, "{}: {answer}", made.id);
     }
 }
 
@@ -68,7 +68,7 @@ fn the_masters_clock_is_41_seconds_then_ten_years_ahead_goes_back_and_another_on
     if !can_set_clocks() {
         return;
     }
-    let (mut cluster, [_, place, heir]) = three(&mut Seed::new(15));
+    let (mut cluster, [_, place, successor]) = three(&mut Seed::new(15));
     set_clock(&mut cluster.nodes[place], 0);
     cluster.nodes[place].restart();
     lead(&cluster, place);
@@ -83,15 +83,15 @@ fn the_masters_clock_is_41_seconds_then_ten_years_ahead_goes_back_and_another_on
         made.push(Made::now(&cluster, ahead_s));
         meanwhile.push((happened(&cluster, json!({})), made.len()));
     }
-    lead(&cluster, heir);
+    lead(&cluster, successor);
     made.push(Made::now(&cluster, 0));
-    let story = happened(&cluster, json!({"since": Time(since.0 - SLACK_S * SECOND_US)}));
-    has_true_times(&story, &made);
+    let answer = happened(&cluster, json!({"since": Time(since.0 - SLACK_S * SECOND_US)}));
+    has_true_times(&answer, &made);
     for (step, around) in steps.iter().zip(made.windows(2)) {
-        story.has(&[&["", "config_set", &around[0].id], step, &["", "config_set", &around[1].id]]);
+        answer.has(&[&["", "config_set", &around[0].id], step, &["", "config_set", &around[1].id]]);
     }
-    story.has(&[&steps[2], &[name(heir), "master", "handed over"]]);
-    meanwhile.iter().for_each(|(story, count)| has_true_times(story, &made[..*count]));
+    answer.has(&[&steps[2], &[name(successor), "master", "handed over"]]);
+    meanwhile.iter().for_each(|(answer, count)| has_true_times(answer, &made[..*count]));
 }
 
 #[test]
@@ -109,9 +109,9 @@ fn what_a_member_saw_whose_clock_is_ten_years_ahead_is_told_at_its_true_time() {
         (json!({"since": Time(0), "until": "2200-01-01T00:00:00Z"}), [who, "login_failed"]);
     told(&cluster, ever, &[&failed]);
     let after = Made::now(&cluster, 0);
-    let story = happened(&cluster, json!({}));
-    story.has(&[&["", "config_set", &before.id], &failed, &["", "config_set", &after.id]]);
-    assert!(lies_between(story.once(&failed), (before.between.0, after.between.1)), "{story}");
+    let answer = happened(&cluster, json!({}));
+    answer.has(&[&["", "config_set", &before.id], &failed, &["", "config_set", &after.id]]);
+    assert!(lies_between(answer.once(&failed), (before.between.0, after.between.1)), "{answer}");
 }
 
 #[test]
@@ -133,13 +133,13 @@ fn all_nodes_are_off_for_a_night() {
     let mut morning = Made::now(&cluster, 0);
     let later = |time: Time| Time(time.0 + night_s * SECOND_US);
     morning.between = (later(morning.between.0), later(morning.between.1));
-    let story = happened(&cluster, since);
-    story.answers(&["All nodes were off"]);
-    let words = story.answers[0].split(' ').map(|word| word.trim_end_matches('.'));
+    let answer = happened(&cluster, since);
+    answer.answers(&["All nodes were off"]);
+    let words = answer.answers[0].split(' ').map(|word| word.trim_end_matches('.'));
     let times: Vec<Time> = words.filter_map(Time::parse).collect();
-    assert_eq!((times[1].0 - times[0].0) / SECOND_US / 3600, night_s / 3600, "{story}");
+    assert_eq!((times[1].0 - times[0].0) / SECOND_US / 3600, night_s / 3600, "{answer}");
     for start in &starts {
-        story.has(&[&["", "config_set", &evening.id], start, &["", "config_set", &morning.id]]);
+        answer.has(&[&["", "config_set", &evening.id], start, &["", "config_set", &morning.id]]);
     }
-    has_true_times(&story, &[evening, morning]);
+    has_true_times(&answer, &[evening, morning]);
 }

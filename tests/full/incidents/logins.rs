@@ -56,10 +56,10 @@ fn failures_as_root_are_found_among_ten_thousand_others() {
     // A node that stops tells its counts at once.
     cluster.nodes[0].restart();
     told(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
-    let story = happened(&cluster, period);
-    assert_eq!(story.count(&["", "login_failed"]) + story.count(&["", "suppressed"]), 10_037);
-    assert_eq!(story.count(&["root", "login_failed"]), 37, "{:?}", story.answers);
-    story.answers(&["37 failed logins as root"]);
+    let answer = happened(&cluster, period);
+    assert_eq!(answer.count(&["", "login_failed"]) + answer.count(&["", "suppressed"]), 10_037);
+    assert_eq!(answer.count(&["root", "login_failed"]), 37, "{:?}", answer.answers);
+    answer.answers(&["37 failed logins as root"]);
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn repeated_failures_stand_before_the_change_that_followed_them() {
     let (id, until) = (change(&cluster, "after"), wall_now());
     cluster.nodes[0].restart();
     told(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
-    let story = happened(&cluster, json!({"until": until}));
-    story.answers(&[&format!("{count} failed logins as {who} from 127.")]);
-    assert_eq!(story.rows.last().expect("rows")["job"], id, "{story}");
+    let answer = happened(&cluster, json!({"until": until}));
+    answer.answers(&[&format!("{count} failed logins as {who} from 127.")]);
+    assert_eq!(answer.rows.last().expect("rows")["job"], id, "{answer}");
 }

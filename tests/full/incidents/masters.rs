@@ -5,7 +5,7 @@ use super::{fail_to_log_in, wall_now};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tiebeam_testkit::eventually;
-use tiebeam_tests::failover::equal;
+use tiebeam_tests::failover::consistency;
 use tiebeam_tests::{Login, TestNode, Wire};
 
 #[test]
@@ -14,10 +14,10 @@ fn the_master_hands_over_while_a_job_runs() {
     let (since, admin) = (wall_now(), cluster.admin());
     let id = during_a_job(&mut cluster, (&admin, third), |cluster| lead(cluster, second));
     let new = [name(second), "master", &format!("{} handed over", name(first))];
-    let story = told(&cluster, json!({"since": since}), &[&new]);
-    story.has(&[&new, &["admin", "command_run", &id, name(third)]]);
-    story.answers(&["acts on nodes"]);
-    let row = story.once(&["admin", "command_run"]).to_string();
+    let answer = told(&cluster, json!({"since": since}), &[&new]);
+    answer.has(&[&new, &["admin", "command_run", &id, name(third)]]);
+    answer.answers(&["acts on nodes"]);
+    let row = answer.once(&["admin", "command_run"]).to_string();
     assert!(row.contains(name(first)) && row.contains(name(second)), "both masters: {row}");
 }
 
@@ -30,19 +30,19 @@ fn one_master_is_stopped_and_one_is_killed() {
         let (old, before) = (name(place), change(&cluster, "before"));
         cluster.nodes[place].signal(if is_killed { Signal::SIGKILL } else { Signal::SIGTERM });
         cluster.nodes[place].wait_for_end();
-        let heir = name(cluster.master());
-        told(&cluster, json!({"since": since}), &[&[heir, "master"]]);
+        let successor = name(cluster.master());
+        told(&cluster, json!({"since": since}), &[&[successor, "master"]]);
         let after = change(&cluster, "after");
         cluster.nodes[place].run();
         let (seen, truth) = if is_killed { ("silent", "killed") } else { ("stopped", "stopped") };
-        let story = told(&cluster, json!({"since": since}), &[&[old, "started"]]);
-        story.has(&[
+        let answer = told(&cluster, json!({"since": since}), &[&[old, "started"]]);
+        answer.has(&[
             &["admin", "config_set", &before],
-            &[heir, "master", &format!("{old} was {seen}")],
+            &[successor, "master", &format!("{old} was {seen}")],
             &["admin", "config_set", &after],
             &[old, "started", &format!("it had been {truth}")],
         ]);
-        story.answers(&[old, truth, "It was the master", heir]);
+        answer.answers(&[old, truth, "It was the master", successor]);
     }
 }
 
@@ -53,10 +53,10 @@ fn the_master_is_killed_and_is_back_before_the_election() {
     let (since, old) = (wall_now(), name(place));
     cluster.nodes[place].kill9();
     cluster.nodes[place].run();
-    let story = told(&cluster, json!({"since": since}), &[&[old, "started"], &["", "master"]]);
-    story.answers(&[old, "killed"]);
+    let answer = told(&cluster, json!({"since": since}), &[&[old, "started"], &["", "master"]]);
+    answer.answers(&[old, "killed"]);
     for untrue in ["handed over", "is silent since", "no master before"] {
-        assert!(!story.to_string().contains(untrue), "{untrue}: {story}");
+        assert!(!answer.to_string().contains(untrue), "{untrue}: {answer}");
     }
 }
 
@@ -69,18 +69,18 @@ fn the_master_is_cut_off_for_long_and_the_next_one_for_a_moment() {
         let (old, frozen) = (name(place), cluster.nodes.remove(place));
         frozen.signal(Signal::SIGSTOP);
         let new = ["", "master", &format!("{old} was silent")];
-        let story = told(&cluster, since.clone(), &[&new]);
-        let heir = story.all(&new)[0]["who"].as_str().expect("a name");
-        story.answers(&[old, "is silent since", "It was the master", heir]);
+        let answer = told(&cluster, since.clone(), &[&new]);
+        let successor = answer.all(&new)[0]["who"].as_str().expect("a name");
+        answer.answers(&[old, "is silent since", "It was the master", successor]);
         if is_long {
             told(&cluster, since.clone(), &[&[old, "silent"]]);
         }
         frozen.signal(Signal::SIGCONT);
-        let story = told(&cluster, since, &[&[old, "back"]]);
-        story.has(&[&new, &[old, "back"]]);
-        story.answers(&[old, "was cut off", "It was the master", heir]);
+        let answer = told(&cluster, since, &[&[old, "back"]]);
+        answer.has(&[&new, &[old, "back"]]);
+        answer.answers(&[old, "was cut off", "It was the master", successor]);
         cluster.nodes.insert(place, frozen);
-        equal::same_index(&cluster.nodes).expect("they come to the same index");
+        consistency::same_index(&cluster.nodes).expect("they come to the same index");
     }
 }
 
@@ -107,10 +107,10 @@ fn every_member_tells_the_same_and_forgets_no_login_without_a_master() {
     let before = change(&cluster, "before");
     let period = json!({"until": wall_now()});
     // Logins of that period may still be on their way, and the change may have no record yet.
-    let rows = |mut story: Story| -> Vec<Value> {
-        story.rows.iter_mut().for_each(|row| row["record"] = Value::Null);
-        story.has(&[&["n13", "joined"], &["admin", "config_set", &before]]);
-        story.rows.into_iter().filter(|row| row["kind"] != "access").collect()
+    let rows = |mut answer: Story| -> Vec<Value> {
+        answer.rows.iter_mut().for_each(|row| row["record"] = Value::Null);
+        answer.has(&[&["n13", "joined"], &["admin", "config_set", &before]]);
+        answer.rows.into_iter().filter(|row| row["kind"] != "access").collect()
     };
     let all = [first, left, last].map(|place| {
         lead(&cluster, place);
@@ -126,9 +126,9 @@ fn every_member_tells_the_same_and_forgets_no_login_without_a_master() {
     assert_eq!(cluster.nodes[left].terminate(), 0);
     cluster.nodes.iter_mut().for_each(TestNode::begin);
     let started = [name(left), "started", "it had been stopped"];
-    let story = told(&cluster, json!({}), &[&started]);
-    story.has(&[&["admin", "config_set", &before], &[who, "login_failed"], &started]);
-    let story = happened(&cluster, json!({"about": format!("user:{who}")}));
-    story.answers(&[who, &format!(" {count} failed logins")]);
+    let answer = told(&cluster, json!({}), &[&started]);
+    answer.has(&[&["admin", "config_set", &before], &[who, "login_failed"], &started]);
+    let answer = happened(&cluster, json!({"about": format!("user:{who}")}));
+    answer.answers(&[who, &format!(" {count} failed logins")]);
     assert_eq!(rows(Story::of(&over_tls.expect("an answer over TLS without a master"))), all[0]);
 }

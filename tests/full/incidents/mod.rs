@@ -16,7 +16,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Login, Options, TestNode};
-use tiebeamd::home::clock::wall_now;
+use tiebeamd::local::clock::wall_now;
 
 /// Varies people, values, moments and nodes. `TIEBEAM_INCIDENT_SEED` chooses another run.
 pub struct Seed(u64);
@@ -151,11 +151,11 @@ pub fn told(cluster: &TestCluster, params: Value, facts: &[&[&str]]) -> Story {
     }
     let mut last = Last(String::new());
     eventually(&format!("{facts:?} is told"), || {
-        let story = happened(cluster, params.clone());
-        if facts.iter().all(|fact| story.count(fact) > 0) {
-            return Some(story);
+        let answer = happened(cluster, params.clone());
+        if facts.iter().all(|fact| answer.count(fact) > 0) {
+            return Some(answer);
         }
-        last.0 = story.to_string();
+        last.0 = answer.to_string();
         // Every question is a record that the next one has to read.
         std::thread::sleep(Duration::from_millis(200));
         None

@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::Job;
-use tiebeam_core::act::Aim;
+use tiebeam_core::act::ActTarget;
 use tiebeam_core::job::parse_job_id;
 use tiebeam_core::proposal::Plan;
 use tiebeam_devices::act::DRAIN_MARK;
@@ -33,7 +33,7 @@ pub struct Ledger {
     pub broken: Option<String>,
     pub history: BTreeMap<u64, Arc<JobRecord>>,
     counts: Counts,
-    story: Vec<(u64, String)>,
+    trace: Vec<(u64, String)>,
     /// By call and key. A part that was started twice is the same call.
     arrived: BTreeSet<(String, String)>,
     /// For each job, the `boots` of its machine when the job was called.
@@ -48,7 +48,7 @@ impl Ledger {
     pub fn close(self) -> Result<Counts, String> {
         let Some(broken) = self.broken else { return Ok(self.counts) };
         let line = |(at_us, what): &(u64, String)| format!("{:8.2} {what}\n", *at_us as f64 / 1e6);
-        Err(self.story.iter().map(line).chain([broken]).collect())
+        Err(self.trace.iter().map(line).chain([broken]).collect())
     }
 }
 
@@ -59,7 +59,7 @@ impl Site {
 
     /// Adds a line to what a failed seed prints.
     pub fn tell(&mut self, what: String) {
-        self.ledger.story.push((self.clock.now_us(), what));
+        self.ledger.trace.push((self.clock.now_us(), what));
     }
 
     pub fn require(&mut self, holds: bool, otherwise: std::fmt::Arguments<'_>) {
@@ -134,7 +134,7 @@ impl Site {
         }
     }
 
-    fn check_ok(&mut self, job: &Job, aim: &Aim, told: &Value) {
+    fn check_ok(&mut self, job: &Job, aim: &ActTarget, told: &Value) {
         self.count(&format!("ok {}", job.record.name));
         if aim.member.is_some() && job.has_acted() {
             self.count("ok on a voter");

@@ -3,10 +3,10 @@
 use super::clock::SECOND;
 use super::site::{Plant, Site};
 use serde_json::{Value, json};
-use tiebeam_devices::cell::{Cell, Fault};
+use tiebeam_devices::cell::{Cell, CheckFailureKind};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Target;
-use tiebeam_devices::order::{Finding, Question, Survey, Surveyed};
+use tiebeam_devices::entry::ProbeTarget;
+use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, SurveyResult};
 use tiebeam_devices::state::DeviceState;
 
 pub const VOTERS: [u32; 3] = [11, 12, 13];
@@ -120,16 +120,16 @@ impl Site {
         self.machines.values().all(|machine| machine.next.is_none())
     }
 
-    pub fn survey(&self, node: u32, survey: &Survey) -> Surveyed {
-        self.life_of(node).ok_or_else(|| Fault::Failed.because("the member is down"))?;
-        if survey.question == Question::Slurm {
+    pub fn survey(&self, node: u32, survey: &Survey) -> SurveyResult {
+        self.life_of(node).ok_or_else(|| CheckFailureKind::Failed.because("the member is down"))?;
+        if survey.question == SurveyKind::Slurm {
             return Ok(DEVICES.map(|name| (name.to_owned(), self.in_slurm(name))).into());
         }
         let targets = survey.targets.iter();
         Ok(targets.map(|(one, checks)| (one.name.clone(), self.look(one, checks))).collect())
     }
 
-    fn in_slurm(&self, name: &str) -> Finding {
+    fn in_slurm(&self, name: &str) -> DeviceReport {
         let machine = &self.machines[name];
         let word = match (self.now_us() < machine.busy_until_us, machine.drain.is_some()) {
             (true, true) => "draining",
@@ -138,10 +138,10 @@ impl Site {
             (false, false) => "idle",
         };
         let cells = [(Check::Slurm, Ok(json!(word))), (Check::Reason, Ok(json!(machine.drain)))];
-        Finding { cells: cells.into(), ..Finding::default() }
+        DeviceReport { cells: cells.into(), ..DeviceReport::default() }
     }
 
-    fn look(&self, target: &Target, checks: &[Check]) -> Finding {
+    fn look(&self, target: &ProbeTarget, checks: &[Check]) -> DeviceReport {
         let state = match self.machines[target.name.as_str()].phase {
             Phase::Up if target.can_be_up() => DeviceState::Up,
             Phase::Up => DeviceState::Partly,
@@ -150,20 +150,22 @@ impl Site {
             Phase::Unfed => DeviceState::Unknown,
         };
         let cells = checks.iter().map(|check| (check.clone(), self.cell(target, check))).collect();
-        Finding { cells, state: Some(state), ..Finding::default() }
+        DeviceReport { cells, state: Some(state), ..DeviceReport::default() }
     }
 
-    fn cell(&self, target: &Target, check: &Check) -> Cell {
+    fn cell(&self, target: &ProbeTarget, check: &Check) -> Cell {
         let machine = &self.machines[target.name.as_str()];
         let is_planted = self.plant == Some(Plant::NewBootIds);
         let boot = if is_planted { self.now_us() } else { machine.boots };
         match (check, machine.phase) {
-            (Check::Power | Check::Bmc, Phase::Unfed) => Err(Fault::Silent.because("no answer")),
+            (Check::Power | Check::Bmc, Phase::Unfed) => {
+                Err(CheckFailureKind::Silent.because("no answer"))
+            }
             (Check::Power, Phase::Off) => Ok(json!("off")),
             (Check::Power, _) => Ok(json!("on")),
             _ if target.ssh.is_none() => Ok(Value::Null),
             (Check::Ssh | Check::Boot, Phase::Up) => Ok(json!(boot.to_string())),
-            (Check::Ssh | Check::Boot, _) => Err(Fault::Silent.because("no answer")),
+            (Check::Ssh | Check::Boot, _) => Err(CheckFailureKind::Silent.because("no answer")),
             _ => Ok(Value::Null),
         }
     }

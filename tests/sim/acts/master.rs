@@ -14,9 +14,9 @@ use std::task::Poll;
 use tiebeam_core::admit::Kwargs;
 use tiebeam_core::declaration::{Declaration, Params, Principal};
 use tiebeam_core::proposal::{Body, Committed, Plan, Schedule};
-use tiebeam_executor::faults::Sound;
-use tiebeam_executor::run::{Moment, Next, Run, STOP_GRACE_US, Told};
-use tiebeam_executor::submit::{self, Answered, Caller, Declined, Shown};
+use tiebeam_executor::fault_injection::NoFaults;
+use tiebeam_executor::run::{ClockReading, JobDriver, ProposalOutcome, RunAction, STOP_GRACE_US};
+use tiebeam_executor::submit::{self, AdmissionError, CallContext, RedactedParams, SubmitOutcome};
 use tiebeam_jobs::JobError;
 use tiebeam_proto::record::{Mode, RequestFacts};
 use tiebeam_proto::time::Time;
@@ -29,24 +29,26 @@ impl Site {
             Principal { user, now: tiebeam_core::expiry::Now::of_cluster_time(self.now_us()) };
         let protocol = if kwargs.request_id.is_some() { "internal" } else { "jsonrpc" }.to_owned();
         let request = Arc::new(RequestFacts { protocol, ..RequestFacts::default() });
-        let caller = Caller { user: user.into(), request, nonce: "00".into(), submitted: Time(0) };
+        let caller =
+            CallContext { user: user.into(), request, nonce: "00".into(), submitted: Time(0) };
         let needs = |declaration: &Declaration, params: &Params| {
             tiebeam_jobs::needs_of(state, principal, declaration, params)
         };
-        let others = (needs, Value::to_string, Sound);
+        let others = (needs, Value::to_string, NoFaults);
         let call = match submit::admit(state, declaration, caller, kwargs, others) {
             Ok(call) => call,
-            Err(Declined::Denied(why)) => return Err(JobError::Declined(why)),
-            Err(Declined::Malformed(error)) => panic!("{job}: {error:?}"),
+            Err(AdmissionError::Denied(why)) => return Err(JobError::Declined(why)),
+            Err(AdmissionError::Malformed(error)) => panic!("{job}: {error:?}"),
         };
         if let Some(id) = call.made_before(state) {
             return Ok(id);
         }
         (declaration.state_check)(state, principal, &call.params)?;
         let (inputs, master) = (json!(call.params).to_string(), (self.master, state.term));
-        let submission = call.submission(state, master, Shown::default(), Some(inputs.clone()));
+        let submission =
+            call.submission(state, master, RedactedParams::default(), Some(inputs.clone()));
         let answer = submit::answered(self.apply(Body::Submit(Box::new(submission))));
-        let Answered::Started(started) = answer else { panic!("{job}: {answer:?}") };
+        let SubmitOutcome::Started(started) = answer else { panic!("{job}: {answer:?}") };
         self.tell(format!("job {}: {user} calls {job} {inputs}", started.id));
         let aim = call.needs.scope.as_ref().and_then(|scope| scope.aim.as_ref());
         if let Some(aim) = aim.filter(|_| !call.kwargs.dry_run) {
@@ -58,7 +60,7 @@ impl Site {
 }
 
 /// Does what State says is due.
-pub fn conduct(sim: &Sim) {
+pub fn run_scheduler(sim: &Sim) {
     let mut site = sim.site();
     for job in site.state.overdue(site.now_us()) {
         site.cancel(job, true);
@@ -74,25 +76,26 @@ pub fn conduct(sim: &Sim) {
     for job in due.run {
         if site.conducted.insert(job) {
             let world = JobWorld { sim: sim.clone(), job, given_up: Arc::default() };
-            sim.clock.spawn(while_in_office(world, site.state.term));
+            sim.clock.spawn(while_leading(world, site.state.term));
         }
     }
 }
 
 /// The function of a former master is dropped wherever it stands.
-async fn while_in_office(world: JobWorld, term: u64) {
+async fn while_leading(world: JobWorld, term: u64) {
     let mut work = pin!(run_to_end(&world));
     let leads = || world.sim.site().state.term == term;
     poll_fn(|context| if leads() { work.as_mut().poll(context) } else { Poll::Ready(()) }).await;
 }
 
-fn begin(site: &mut Site, job: u64) -> Option<Run> {
+fn begin(site: &mut Site, job: u64) -> Option<JobDriver> {
     let job = site.state.jobs.get(&job)?.clone();
     if job.has_acted() {
         site.count("run again after a request");
     }
-    let began = (site.office(), Moment { now_us: site.now_us(), clock_us: site.now_us() });
-    Some(Run::begin(&site.state, &job, began, Time(0), (STOP_GRACE_US, Sound)))
+    let began =
+        (site.leadership(), ClockReading { now_us: site.now_us(), clock_us: site.now_us() });
+    Some(JobDriver::begin(&site.state, &job, began, Time(0), (STOP_GRACE_US, NoFaults)))
 }
 
 async fn run_to_end(world: &JobWorld) {
@@ -104,15 +107,20 @@ async fn run_to_end(world: &JobWorld) {
         };
         world.reach_log().await;
         let mut site = world.sim.site();
-        let finish = run.finish(site.office(), plan, Time(0)).expect("it leads");
+        let finish = run.finish(site.leadership(), plan, Time(0)).expect("it leads");
         let answer = site.apply(Body::Finish(Box::new(finish)));
-        if run.told(Told::Answered(&answer), site.office(), &site.state) != Next::Plan {
+        if run.on_proposal_outcome(
+            ProposalOutcome::Answered(&answer),
+            site.leadership(),
+            &site.state,
+        ) != RunAction::Plan
+        {
             return;
         }
     }
 }
 
-async fn plan(world: &JobWorld, run: &mut Run) -> Plan {
+async fn plan(world: &JobWorld, run: &mut JobDriver) -> Plan {
     let (job, view) = (run.job().clone(), run.view().clone());
     let params = serde_json::from_str(job.inputs.as_ref().unwrap()).unwrap();
     let user = job.record.user.to_string();

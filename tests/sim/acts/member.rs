@@ -5,9 +5,9 @@ use super::machine::Phase::{self, Booting, Hung, Off, Unfed, Up};
 use super::site::{Plant, Sim, Site};
 use tiebeam_core::job::Command;
 use tiebeam_core::proposal::{Body, CommandEnded};
-use tiebeam_devices::act::{Act, Draining, INCOMPLETE, NOT_SENT, Power, Step};
+use tiebeam_devices::act::{Act, DeviceRequest, DrainRequest, INCOMPLETE, NOT_SENT, Power};
 use tiebeam_executor::expiry;
-use tiebeam_jobs::CommandWish;
+use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
 
@@ -16,15 +16,15 @@ pub const KICK: &str = "/opt/site/kick";
 const POWERED: &[Phase] = &[Up, Booting, Hung];
 
 /// Begins the open commands of the members that run.
-pub fn tend(sim: &Sim) {
+pub fn poll_commands(sim: &Sim) {
     let mut site = sim.site();
     for job in site.state.clone().jobs.values() {
         for command in job.open_commands() {
             if let Some(life) = site.life_of(command.node)
                 && site.journal.insert((job.sequence, command.key.clone()))
             {
-                let wish: CommandWish = serde_json::from_str(&command.spec).unwrap();
-                let (job, command, act) = (job.sequence, command.clone(), wish.act.unwrap());
+                let request: CommandRequest = serde_json::from_str(&command.spec).unwrap();
+                let (job, command, act) = (job.sequence, command.clone(), request.act.unwrap());
                 sim.clock.spawn(Request { sim: sim.clone(), job, command, act, life }.run());
             }
         }
@@ -81,8 +81,8 @@ impl Request {
         let left_us = expiry::left_us(&site.state, (self.job, &self.command.key), site.now_us());
         let has_bmc = site.machines[self.act.target.name.as_str()].phase != Unfed;
         let is_reached = match &self.act.to {
-            Step::Power(_) => has_bmc,
-            Step::Cycle { feeds, .. } => has_bmc || !feeds.is_empty(),
+            DeviceRequest::Power(_) => has_bmc,
+            DeviceRequest::Cycle { feeds, .. } => has_bmc || !feeds.is_empty(),
             _ => true,
         };
         is_reached && !self.has_died(site) && left_us > 10 * SECOND
@@ -96,8 +96,10 @@ impl Request {
         self.sim.site().check_arrival(self.job, &self.command.key);
         let is_ignored = self.command.terms.counts && self.sim.site().one_in(4);
         match &self.act.to {
-            Step::Cycle { .. } | Step::Program { .. } if is_ignored => return Some(INCOMPLETE),
-            Step::Cycle { feeds, .. } => return self.cycle(!feeds.is_empty()).await,
+            DeviceRequest::Cycle { .. } | DeviceRequest::Program { .. } if is_ignored => {
+                return Some(INCOMPLETE);
+            }
+            DeviceRequest::Cycle { feeds, .. } => return self.cycle(!feeds.is_empty()).await,
             _ if is_ignored => {}
             step => take_effect(&mut self.sim.site(), &self.act.target.name, step),
         }
@@ -114,42 +116,48 @@ impl Request {
             site.count("cycle died");
             return None;
         }
-        let on = if by_outlets { Step::Feed(Vec::new()) } else { Step::Power(Power::On) };
+        let on = if by_outlets {
+            DeviceRequest::Feed(Vec::new())
+        } else {
+            DeviceRequest::Power(Power::On)
+        };
         take_effect(&mut site, name, &on);
         Some(0)
     }
 }
 
-fn take_effect(site: &mut Site, name: &str, step: &Step) {
+fn take_effect(site: &mut Site, name: &str, step: &DeviceRequest) {
     match step {
-        Step::Update(_) | Step::Maintenance { .. } => unreachable!("no act updates firmware"),
-        Step::Ssh => site.shut_down(name, Booting),
-        Step::Power(Power::SoftOff) => site.shut_down(name, Off),
-        Step::Power(Power::On) => site.turn_from(name, &[Off], Booting),
-        Step::Power(Power::Off) => site.turn_from(name, POWERED, Off),
-        Step::Power(Power::Reset) => site.turn_from(name, POWERED, Booting),
-        Step::Program { program, .. } if program.argv[0] == KICK => {
+        DeviceRequest::Update(_) | DeviceRequest::Maintenance { .. } => {
+            unreachable!("no act updates firmware")
+        }
+        DeviceRequest::Ssh => site.shut_down(name, Booting),
+        DeviceRequest::Power(Power::SoftOff) => site.shut_down(name, Off),
+        DeviceRequest::Power(Power::On) => site.turn_from(name, &[Off], Booting),
+        DeviceRequest::Power(Power::Off) => site.turn_from(name, POWERED, Off),
+        DeviceRequest::Power(Power::Reset) => site.turn_from(name, POWERED, Booting),
+        DeviceRequest::Program { program, .. } if program.argv[0] == KICK => {
             site.turn_from(name, POWERED, Booting);
         }
-        Step::Feed(_) => {
+        DeviceRequest::Feed(_) => {
             let fed = site.pick(&[Booting, Off]);
             site.turn_from(name, &[Unfed], fed);
         }
-        Step::Slurm { change, reason, .. } => change_drain(site, name, *change, reason),
-        Step::Program { .. } | Step::Cycle { .. } => {}
+        DeviceRequest::Slurm { change, reason, .. } => change_drain(site, name, *change, reason),
+        DeviceRequest::Program { .. } | DeviceRequest::Cycle { .. } => {}
     }
 }
 
-fn change_drain(site: &mut Site, name: &str, change: Draining, reason: &str) {
+fn change_drain(site: &mut Site, name: &str, change: DrainRequest, reason: &str) {
     let is_sound = site.plant != Some(Plant::NoUndrain);
     let drain = &mut site.machine(name).drain;
     match change {
-        Draining::Drain if drain.is_none() => *drain = Some(reason.to_owned()),
-        Draining::Resume => *drain = None,
-        Draining::Undrain if is_sound && drain.as_deref() == Some(reason) => {
+        DrainRequest::Drain if drain.is_none() => *drain = Some(reason.to_owned()),
+        DrainRequest::Resume => *drain = None,
+        DrainRequest::Undrain if is_sound && drain.as_deref() == Some(reason) => {
             *drain = None;
             site.count("drain taken back");
         }
-        Draining::Drain | Draining::Undrain => {}
+        DrainRequest::Drain | DrainRequest::Undrain => {}
     }
 }

@@ -19,7 +19,7 @@ pub const HOLDER: &str = "bob";
 pub fn state() -> Arc<State> {
     static STATE: LazyLock<Arc<State>> = LazyLock::new(|| {
         let mut state = fixture::state();
-        VOTERS[1..].iter().for_each(|node| seat(&mut state, *node));
+        VOTERS[1..].iter().for_each(|node| role(&mut state, *node));
         let sim = Sim::new(Arc::new(state), 0, None);
         sim.run(register(sim.clone()));
         sim.site().state.clone()
@@ -27,13 +27,13 @@ pub fn state() -> Arc<State> {
     STATE.clone()
 }
 
-fn seat(state: &mut State, node: u32) {
+fn role(state: &mut State, node: u32) {
     let raft_id = state.next_raft_id(node);
     let added = MemberChange::Add { node, raft_id, key_hash: node.to_string() };
     for change in [added, MemberChange::Promote { node, raft_id }] {
         let header = Header { wall: Time(0), elapsed_us: 1, proposer: VOTERS[0] };
-        let (seat, body) = (change.seat(), Body::Member(MemberStep::Seated { change }));
-        assert!(state.apply_conf(state.applied + 1, 1, seat, Some(&Proposal { header, body })).2);
+        let (role, body) = (change.role(), Body::Member(MemberStep::Seated { change }));
+        assert!(state.apply_conf(state.applied + 1, 1, role, Some(&Proposal { header, body })).2);
     }
     let mut value = state.config.value(&State::node_path(VOTERS[0])).unwrap();
     (value["id"], value["name"]) = (json!(node), json!(format!("n{node}")));

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tiebeam_core::effect::Effect;
 use tiebeam_core::proposal::{Body, Cancel, Header, Proposal};
-use tiebeam_core::{Answer, State};
-use tiebeam_executor::Office;
-use tiebeam_executor::run::is_to_stop;
+use tiebeam_core::{ApplyResult, State};
+use tiebeam_executor::Leadership;
+use tiebeam_executor::run::should_stop;
 use tiebeam_proto::time::Time;
 use tiebeam_tests::crash::Dice;
 
@@ -57,15 +57,15 @@ impl Site {
         among[self.dice.below(among.len() as u64) as usize]
     }
 
-    pub fn office(&self) -> Office {
-        Office { leads: true, term: self.state.term }
+    pub fn leadership(&self) -> Leadership {
+        Leadership { leads: true, term: self.state.term }
     }
 
     pub fn is_to_stop(&self, job: u64) -> bool {
-        is_to_stop(&self.state, job, self.now_us())
+        should_stop(&self.state, job, self.now_us())
     }
 
-    pub fn apply(&mut self, body: Body) -> Answer {
+    pub fn apply(&mut self, body: Body) -> ApplyResult {
         let ending = match &body {
             Body::Finish(finish) => self.state.jobs.get(&finish.job).cloned(),
             _ => None,
@@ -75,7 +75,7 @@ impl Site {
         let state = Arc::make_mut(&mut self.state);
         let (answer, effects) =
             state.apply(state.applied + 1, state.term, Some(&Proposal { header, body }));
-        if let (Some(job), Answer::Job { record: Some(record), .. }) = (ending, &answer) {
+        if let (Some(job), ApplyResult::Job { record: Some(record), .. }) = (ending, &answer) {
             self.check_end(&job, record);
         }
         for effect in effects {
@@ -149,8 +149,8 @@ impl Sim {
         self.clock.spawn(async move {
             loop {
                 sim.site().move_machines();
-                master::conduct(&sim);
-                member::tend(&sim);
+                master::run_scheduler(&sim);
+                member::poll_commands(&sim);
                 sim.clock.sleep(TICK).await;
             }
         });

@@ -10,17 +10,18 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tiebeam_core::admit::Kwargs;
 use tiebeam_core::job::parse_job_id;
 use tiebeam_core::lock::Lock;
-use tiebeam_core::proposal::{Acquire, Body, Expire, Intent, Recorded};
+use tiebeam_core::proposal::{Acquire, Body, Expire, Intent, RecordedValue};
 use tiebeam_core::{Job, Path, State, Tree};
-use tiebeam_devices::cell::Fault;
-use tiebeam_devices::order::{Survey, Surveyed};
-use tiebeam_executor::command::{self, Ask, Intended, Presence};
+use tiebeam_devices::cell::CheckFailureKind;
+use tiebeam_devices::probe_protocol::{Survey, SurveyResult};
+use tiebeam_executor::command::{self, CommandAction, IntentOutcome, Presence};
 use tiebeam_executor::expiry;
-use tiebeam_executor::run::Told;
+use tiebeam_executor::run::ProposalOutcome;
 use tiebeam_jobs::world::{
-    CertificateOffer, CheckedCertificate, DebugFound, DebugWish, DerivedSecret, Part, SealedSecret,
+    CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
+    SealedSecret,
 };
-use tiebeam_jobs::{CommandWish, JobError, World};
+use tiebeam_jobs::{CommandRequest, JobError, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -47,53 +48,68 @@ impl JobWorld {
         let answer = self.sim.site().apply(body);
         self.reach_log().await;
         let site = self.sim.site();
-        match command::intended(&site.state, self.job, Told::Answered(&answer), site.office()) {
-            Intended::AskIn(_) => Ok(()),
-            Intended::Refused(refusal) => Err(refusal.into()),
+        match command::intended(
+            &site.state,
+            self.job,
+            ProposalOutcome::Answered(&answer),
+            site.leadership(),
+        ) {
+            IntentOutcome::AskIn(_) => Ok(()),
+            IntentOutcome::Refused(refusal) => Err(refusal.into()),
         }
     }
 
-    fn ask(&self, wish: &CommandWish, digest: &str, began_us: u64) -> Ask {
+    fn ask(&self, request: &CommandRequest, digest: &str, began_us: u64) -> CommandAction {
         let site = self.sim.site();
-        let online = site.seems_online(wish.node) || site.is_to_stop(self.job);
-        let node = Presence::of(online, site.now_us() - began_us, wish.timeout_s * SECOND);
-        command::ask(&site.state, (self.job, &wish.key), digest, self.given_up.load(Relaxed), node)
+        let online = site.seems_online(request.node) || site.is_to_stop(self.job);
+        let node = Presence::of(online, site.now_us() - began_us, request.timeout_s * SECOND);
+        command::next_action(
+            &site.state,
+            (self.job, &request.key),
+            digest,
+            self.given_up.load(Relaxed),
+            node,
+        )
     }
 
-    async fn run_command(self, wish: CommandWish) -> Result<CommandRecord, JobError> {
-        let (intent, began_us) = (self.intent(&wish), self.clock_us());
+    async fn run_command(self, request: CommandRequest) -> Result<CommandRecord, JobError> {
+        let (intent, began_us) = (self.intent(&request), self.clock_us());
         loop {
-            let due_us = expiry::due_us(&self.newest(), (self.job, &wish.key));
-            match due_us.ok_or_else(|| self.ask(&wish, &intent.digest, began_us)) {
+            let due_us = expiry::due_us(&self.latest_state(), (self.job, &request.key));
+            match due_us.ok_or_else(|| self.ask(&request, &intent.digest, began_us)) {
                 Ok(due_us) if due_us <= self.clock_us() => {
-                    let expire = Expire { job: self.job, key: wish.key.clone() };
+                    let expire = Expire { job: self.job, key: request.key.clone() };
                     self.clone().put(Body::Expire(expire)).await?;
                     self.sim.site().count("request expired");
                 }
-                Ok(_) | Err(Ask::Await | Ask::AwaitNode) => self.sim.clock.sleep(TICK).await,
-                Err(Ask::Ended(record)) => return Ok(*record),
-                Err(Ask::Refused(refusal)) => return Err(refusal.into()),
-                Err(Ask::GiveUpNode(key)) => drop(self.record(&key, Value::Null).await?),
-                Err(Ask::Intend) => self.clone().put(Body::Intent(intent.clone())).await?,
+                Ok(_) | Err(CommandAction::Await | CommandAction::AwaitNode) => {
+                    self.sim.clock.sleep(TICK).await
+                }
+                Err(CommandAction::Ended(record)) => return Ok(*record),
+                Err(CommandAction::Refused(refusal)) => return Err(refusal.into()),
+                Err(CommandAction::GiveUpNode(key)) => drop(self.record(&key, Value::Null).await?),
+                Err(CommandAction::Intend) => {
+                    self.clone().put(Body::Intent(intent.clone())).await?
+                }
             }
         }
     }
 
-    fn intent(&self, wish: &CommandWish) -> Intent {
-        let spec = serde_json::to_string(wish).unwrap();
+    fn intent(&self, request: &CommandRequest) -> Intent {
+        let spec = serde_json::to_string(request).unwrap();
         Intent {
             job: self.job,
-            key: wish.key.clone(),
-            node: wish.node,
+            key: request.key.clone(),
+            node: request.node,
             digest: BuildHasherDefault::<DefaultHasher>::new().hash_one(&spec).to_string(),
             spec,
-            deadline_us: wish.timeout_s * SECOND,
+            deadline_us: request.timeout_s * SECOND,
             time: Time(0),
-            terms: wish.terms,
+            terms: request.terms,
         }
     }
 
-    async fn run_part(self, part: Part) -> Result<Arc<JobRecord>, JobError> {
+    async fn run_part(self, part: ChildJob) -> Result<Arc<JobRecord>, JobError> {
         let key = format!("part {}", part.key);
         let id = match self.recorded(&key) {
             Some(id) => id,
@@ -109,9 +125,9 @@ impl JobWorld {
         Ok(self.sim.site().ledger.history[&child].clone())
     }
 
-    fn start_part(&self, part: Part) -> Result<String, JobError> {
+    fn start_part(&self, part: ChildJob) -> Result<String, JobError> {
         let (whole, mut site) = (self.own_job().unwrap(), self.sim.site());
-        if let Some(begun) = site.state.live_part(&whole, &part.key) {
+        if let Some(begun) = site.state.live_child(&whole, &part.key) {
             return Ok(begun.record.job.to_string());
         }
         JobError::to_stop(&whole, site.now_us()).map_or(Ok(()), Err)?;
@@ -152,7 +168,7 @@ impl World for JobWorld {
     fn clock_us(&self) -> u64 {
         self.sim.clock.now_us()
     }
-    fn newest(&self) -> Arc<State> {
+    fn latest_state(&self) -> Arc<State> {
         self.sim.site().state.clone()
     }
     fn own_job(&self) -> Option<Arc<Job>> {
@@ -167,48 +183,52 @@ impl World for JobWorld {
     fn caught_up(&self, _: u32) -> bool {
         true
     }
-    fn command(&self, wish: CommandWish) -> Later<Result<CommandRecord, JobError>> {
-        Box::pin(self.clone().run_command(wish))
+    fn command(&self, request: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
+        Box::pin(self.clone().run_command(request))
     }
-    fn part(&self, part: Part) -> Later<Result<Arc<JobRecord>, JobError>> {
+    fn run_child(&self, part: ChildJob) -> Later<Result<Arc<JobRecord>, JobError>> {
         Box::pin(self.clone().run_part(part))
     }
     fn acquire(&self, lock: Lock) -> Later<Result<(), JobError>> {
         Box::pin(self.clone().put(Body::Acquire(Acquire { job: self.job, lock })))
     }
-    fn survey(&self, node: u32, survey: Survey) -> Later<Surveyed> {
+    fn survey(&self, node: u32, survey: Survey) -> Later<SurveyResult> {
         let world = self.clone();
         Box::pin(async move {
             // What a look shows is already old when the job gets it.
             let found = world.sim.site().survey(node, &survey);
             let takes_us = world.sim.site().dice.below(2 * SECOND);
             let is_stopped = world.is_stopped_within(takes_us).await;
-            if is_stopped { Err(Fault::Late.because("the look was stopped")) } else { found }
+            if is_stopped {
+                Err(CheckFailureKind::Late.because("the look was stopped"))
+            } else {
+                found
+            }
         })
     }
-    fn unasked(&self, asked: &BTreeSet<String>) -> Option<String> {
-        command::unasked(&self.newest(), self.job, asked)
+    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+        command::unasked(&self.latest_state(), self.job, asked)
     }
     fn recorded(&self, key: &str) -> Option<Value> {
-        command::recorded(&self.newest(), self.job, key)
+        command::recorded(&self.latest_state(), self.job, key)
     }
     fn record(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
         let (world, key) = (self.clone(), key.to_owned());
         Box::pin(async move {
             if world.recorded(&key).is_none() {
-                let recorded = Recorded { job: world.job, key: key.clone(), value };
+                let recorded = RecordedValue { job: world.job, key: key.clone(), value };
                 world.clone().put(Body::Recorded(recorded)).await?;
             }
             Ok(world.recorded(&key).unwrap())
         })
     }
-    fn pause(&self, milliseconds: u64) -> Later<()> {
+    fn sleep(&self, milliseconds: u64) -> Later<()> {
         let world = self.clone();
         Box::pin(async move {
             world.is_stopped_within(milliseconds * 1000).await;
         })
     }
-    fn hand_over(&self, _: &[u32]) -> Later<Result<(), JobError>> {
+    fn transfer_leadership(&self, _: &[u32]) -> Later<Result<(), JobError>> {
         self.sim.site().count("handed over");
         self.sim.site().elect();
         Box::pin(async { Ok(()) })
@@ -230,16 +250,16 @@ impl World for JobWorld {
         derive(&str, &str) -> DerivedSecret;
         revision(u64) -> Result<Option<Arc<JobRecord>>, JobError>;
         job(&str) -> Result<Option<Seen>, JobError>;
-        worked_before(&Seen) -> Result<Option<Seen>, JobError>;
+        last_success(&Seen) -> Result<Option<Seen>, JobError>;
         tree_at(u64) -> Result<Tree, JobError>;
         node_booted(u32) -> Option<String>;
         health() -> Value;
         wait_published(u32, u64, u64) -> Later<bool>;
-        check_certificate(&CertificateOffer) -> Result<CheckedCertificate, JobError>;
+        check_certificate(&CertificateInput) -> Result<CheckedCertificate, JobError>;
         certificates() -> Value;
         verify_history() -> Later<Result<Value, JobError>>;
         ca_fingerprint() -> Result<String, JobError>;
         submitted_to() -> u32;
-        collect_debug(DebugWish) -> Later<Result<DebugFound, JobError>>;
+        collect_debug(DebugRequest) -> Later<Result<DebugArchive, JobError>>;
     }
 }

@@ -6,12 +6,12 @@
 //! says so. Wrong content, or content that is silently missing, is a finding; so is damage of what
 //! cannot be made again that `tiebeamd check` does not name.
 
+use super::daemon::{Started, Subject};
 use super::damage::{self, CASES, Case};
 use super::ledger::{Ledger, history_after};
 use super::load::{Call, End, Seen};
 use super::rounds::{first_answer, print_findings};
 use super::rpc::Rpc;
-use super::subject::{Started, Subject};
 use super::{Dice, Failure, Options, block_on};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -6,10 +6,10 @@
 //! it starts. SIGKILL keeps the page cache: what is tested is the order of writes and effects,
 //! not the disk; that is what [`super::power`] is for.
 
+use super::daemon::{self, Subject};
 use super::ledger::{Ledger, Tally};
 use super::load::Call;
 use super::rounds::{self, Ground, Rounds, first_answer, print_findings, verification};
-use super::subject::{self, Subject};
 use super::{Dice, Failure, Options, Spread, block_on};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -148,7 +148,7 @@ struct Kills<'a> {
 
 async fn kill(options: &Options) -> Result<Report, Failure> {
     let begun = Instant::now();
-    if !subject::has_crash_points(&subject::program(options)?) {
+    if !daemon::has_crash_points(&daemon::program(options)?) {
         return Err("tiebeamd has no crash points: build it with `tests/run build`".into());
     }
     let mut subject = Subject::new("kill", options)?;

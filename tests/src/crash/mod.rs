@@ -1,12 +1,13 @@
 //! Crash rounds on real processes: the daemon is killed, loses its power, or finds its files
 //! damaged, and everything that it had acknowledged must be there exactly once.
 //!
-//! Owns the daemon's process in a folder of its own ([`subject`]), the load ([`load`]), the
+//! Owns the daemon's process in a folder of its own ([`daemon`]), the load ([`load`]), the
 //! ledger of what was acknowledged and how it is compared ([`ledger`]), the loop around rounds
 //! (`rounds`), and the three kinds of them: [`kill`], [`power`], [`flip`]. Everything that is
 //! started is stopped by process id; mounts and loop devices are undone when their guards drop.
 //! Called by the suites and by the tests' program; nothing here is part of the daemon.
 
+pub mod daemon;
 pub mod damage;
 pub mod flip;
 pub mod kill;
@@ -16,7 +17,6 @@ pub mod power;
 pub mod processes;
 mod rounds;
 pub mod rpc;
-pub mod subject;
 
 pub use flip::bit_flips;
 pub use kill::kill_rounds;

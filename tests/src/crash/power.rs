@@ -6,9 +6,9 @@
 //! at it, the daemon is started on it, and everything that was acknowledged before the copy must
 //! be there. Needs root, `mkfs.ext4` and loop devices; says so where it cannot run.
 
+use super::daemon::Subject;
 use super::ledger::{Ledger, Tally};
 use super::rounds::{self, Ground, Rounds, first_answer, print_findings, verification};
-use super::subject::Subject;
 use super::{Dice, Failure, Options, Spread, block_on};
 use std::fs;
 use std::path::{Path, PathBuf};

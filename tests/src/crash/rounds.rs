@@ -4,9 +4,9 @@
 //! [`super::kill`] and [`super::power`] say how a round ends; writers and their end, the words that
 //! a failure is told with, and what is kept of a failed run are here.
 
+use super::daemon::{Started, Subject};
 use super::ledger::Ledger;
 use super::load::{Call, Seen, Writer, Writing};
-use super::subject::{Started, Subject};
 use super::{Dice, Failure, Options};
 use serde_json::json;
 use std::path::PathBuf;

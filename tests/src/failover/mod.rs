@@ -2,11 +2,11 @@
 //! killed, paused or stopped under them; everything that was acknowledged must be there, once.
 //!
 //! Owns the cluster and the loop ([`rounds`]), the writers ([`writer`]), how long nobody was
-//! served ([`pulse`]) and the comparison of all nodes at one index ([`equal`]). The ledger of what
+//! served ([`downtime`]) and the comparison of all nodes at one index ([`consistency`]). The ledger of what
 //! was acknowledged is the one of [`crate::crash`]. Called by a suite and by the tests' program.
 
-pub mod equal;
-pub mod pulse;
+pub mod consistency;
+pub mod downtime;
 pub mod writer;
 
 use crate::cluster::TestCluster;
@@ -15,8 +15,8 @@ use crate::crash::load::{Call, Writer};
 use crate::crash::rpc::{Login, Rpc, Waits};
 use crate::crash::{Dice, Failure, Spread};
 use crate::node;
+use downtime::Pulse;
 use nix::sys::signal::Signal;
-use pulse::Pulse;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -342,7 +342,7 @@ impl Run<'_> {
     }
 
     fn compare_nodes(&mut self) -> Result<(), Failure> {
-        let compared = equal::stop_and_compare(&mut self.cluster)?;
+        let compared = consistency::stop_and_compare(&mut self.cluster)?;
         self.report.equal += u32::from(compared.findings.is_empty());
         self.report.digest = compared.digest;
         self.ledger.findings.extend(compared.findings);

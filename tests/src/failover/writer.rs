@@ -5,7 +5,7 @@
 //! waiting after two seconds, as many clients do, and ask elsewhere under the same key; the others
 //! wait for as long as the connection stands.
 
-use super::pulse::Pulse;
+use super::downtime::Pulse;
 use crate::crash::Dice;
 use crate::crash::load::{Call, End, Seen, Writer};
 use crate::crash::rpc::{CallError, Rpc, Waits};

@@ -1,10 +1,10 @@
 //! The nodes' commands: drives [`tiebeam_executor::agent`], the agent that the daemon runs, for
 //! each node over its own applied State; what it wants of the machine is in [`super::shims`].
 
+use super::injected_bugs::Planted;
 use super::invariants;
 use super::net::Frame;
 use super::pipeline::Asker;
-use super::plant::Planted;
 use super::process::{Halt, Process, Told};
 use super::shims::{self, Shims};
 use super::simulation::{Event, Simulation};
@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::proposal::{Body, CommandEnded};
-pub(super) use tiebeam_executor::agent::Name;
-use tiebeam_executor::agent::{Agent, Do, Saw, Tending};
-use tiebeam_executor::end::{CommandEnd, CommandResult, CommandState};
-use tiebeam_executor::journal::{Admission, GivenBack, Line};
+pub(super) use tiebeam_executor::agent::CommandId;
+use tiebeam_executor::agent::{ActionResult, Agent, AgentAction, CommandTracker};
+use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState};
+use tiebeam_executor::journal::{FailedStart, JournalLine, StartDecision};
 use tiebeam_replica::Input;
 
 /// How long a report waits for the master's answer, in microseconds.
@@ -27,14 +27,14 @@ pub(super) struct Programs {
     /// What outlives the daemon.
     pub(super) shims: Shims,
     /// What is gone with it.
-    tends: Tends,
+    trackers: Trackers,
 }
 
 /// The agent of a process.
 #[derive(Default)]
-struct Tends {
+struct Trackers {
     agent: Option<Agent<Planted>>,
-    tended: BTreeMap<Name, Tended>,
+    tracked: BTreeMap<CommandId, TrackedCommand>,
     /// The journals were looked at since the start.
     opened: bool,
     caught_up: CaughtUp,
@@ -51,8 +51,8 @@ enum CaughtUp {
     Yes,
 }
 
-struct Tended {
-    tending: Tending<Planted>,
+struct TrackedCommand {
+    tracker: CommandTracker<Planted>,
     /// The attempt whose shim has not said anything yet.
     attempt: Option<String>,
     /// When it does not wait any more for what it does now.
@@ -67,29 +67,29 @@ impl Programs {
 
     /// The daemon is gone, the programs are not.
     pub(super) fn daemon_gone(&mut self) {
-        self.tends = Tends::default();
+        self.trackers = Trackers::default();
     }
 }
 
 impl Simulation {
     /// The agent's look at State, and at what it tends.
-    pub(super) fn tend(&mut self, at: usize) -> Result<(), Halt> {
+    pub(super) fn poll_commands(&mut self, at: usize) -> Result<(), Halt> {
         let planted = self.planted();
         self.open_journals(at)?;
         self.catch_up(at);
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return Ok(()) };
-        let (board, own) = (process.board.clone(), process.identity.node);
-        let tends = &mut machine.programs.tends;
-        let caught_up = tends.caught_up == CaughtUp::Yes;
-        let agent = tends.agent.get_or_insert_with(|| Agent::new(own, planted));
-        for tending in agent.look(&board, caught_up, process.role.term) {
-            let tended = Tended { tending, attempt: None, until_us: None };
-            tends.tended.insert(tended.tending.name().clone(), tended);
+        let (applied_state, own) = (process.applied_state.clone(), process.identity.node);
+        let trackers = &mut machine.programs.trackers;
+        let caught_up = trackers.caught_up == CaughtUp::Yes;
+        let agent = trackers.agent.get_or_insert_with(|| Agent::new(own, planted));
+        for tracker in agent.untracked_commands(&applied_state, caught_up, process.role.term) {
+            let tracked = TrackedCommand { tracker, attempt: None, until_us: None };
+            trackers.tracked.insert(tracked.tracker.name().clone(), tracked);
         }
-        let names: Vec<Name> = tends.tended.keys().cloned().collect();
+        let names: Vec<CommandId> = trackers.tracked.keys().cloned().collect();
         for name in names {
-            self.tend_one(at, &name, &board)?;
+            self.track_command(at, &name, &applied_state)?;
         }
         Ok(())
     }
@@ -98,7 +98,7 @@ impl Simulation {
     fn open_journals(&mut self, at: usize) -> Result<(), Halt> {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return Ok(()) };
-        if std::mem::replace(&mut machine.programs.tends.opened, true) {
+        if std::mem::replace(&mut machine.programs.trackers.opened, true) {
             return Ok(());
         }
         let voided = shims::void_orphans(&mut machine.disk);
@@ -109,7 +109,7 @@ impl Simulation {
     fn catch_up(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
-        let caught_up = &mut machine.programs.tends.caught_up;
+        let caught_up = &mut machine.programs.trackers.caught_up;
         match *caught_up {
             CaughtUp::No => {
                 *caught_up = CaughtUp::Asked;
@@ -118,78 +118,85 @@ impl Simulation {
                 });
                 self.after_in_life(at, 0, Event::Settle);
             }
-            CaughtUp::At(index) if process.board.applied >= index => *caught_up = CaughtUp::Yes,
+            CaughtUp::At(index) if process.applied_state.applied >= index => {
+                *caught_up = CaughtUp::Yes
+            }
             CaughtUp::At(_) | CaughtUp::Asked | CaughtUp::Yes => {}
         }
     }
 
     /// What had been committed is known, or is asked for again.
     pub(super) fn caught_up_told(&mut self, at: usize, told: &Told) -> Result<(), Halt> {
-        let caught_up = &mut self.machines[at].programs.tends.caught_up;
+        let caught_up = &mut self.machines[at].programs.trackers.caught_up;
         let (next, delay) = match told {
             Told::Readable(index) => (CaughtUp::At(*index), 1),
             _ => (CaughtUp::No, ANSWER_US),
         };
         *caught_up = next;
-        self.after_in_life(at, delay, Event::Tend);
+        self.after_in_life(at, delay, Event::PollCommands);
         Ok(())
     }
 
     /// Goes on with a command as far as it gets now.
-    fn tend_one(&mut self, at: usize, name: &Name, board: &Arc<State>) -> Result<(), Halt> {
+    fn track_command(
+        &mut self,
+        at: usize,
+        name: &CommandId,
+        applied_state: &Arc<State>,
+    ) -> Result<(), Halt> {
         loop {
-            let clock_us = self.moment(at, board).clock_us;
-            let tends = &mut self.machines[at].programs.tends;
-            let Some(tended) = tends.tended.get_mut(name) else { return Ok(()) };
-            if tended.tending.is_to_stop(board, clock_us) {
-                tended.tending.stop();
-                tended.until_us = None;
+            let clock_us = self.moment(at, applied_state).clock_us;
+            let trackers = &mut self.machines[at].programs.trackers;
+            let Some(tracked) = trackers.tracked.get_mut(name) else { return Ok(()) };
+            if tracked.tracker.is_to_stop(applied_state, clock_us) {
+                tracked.tracker.stop();
+                tracked.until_us = None;
             }
-            let saw = match tended.tending.next(board) {
-                Do::Leave => {
-                    if let (Some(agent), Some(tended)) =
-                        (&mut tends.agent, tends.tended.remove(name))
+            let saw = match tracked.tracker.next(applied_state) {
+                AgentAction::Leave => {
+                    if let (Some(agent), Some(tracked)) =
+                        (&mut trackers.agent, trackers.tracked.remove(name))
                     {
-                        agent.left(&tended.tending);
+                        agent.left(&tracked.tracker);
                     }
-                    if board.doubts.contains_key(&name.0) {
+                    if applied_state.doubts.contains_key(&name.0) {
                         // The doubt came while the command was tended: it is to be looked at, too.
-                        self.after_in_life(at, 1, Event::Tend);
+                        self.after_in_life(at, 1, Event::PollCommands);
                     }
                     return Ok(());
                 }
-                Do::Ask => Some(match self.command_state(at, name)? {
-                    Ok(state) => Saw::Where(state),
-                    Err(why) => Saw::Failed(why),
+                AgentAction::Ask => Some(match self.command_state(at, name)? {
+                    Ok(state) => ActionResult::Where(state),
+                    Err(why) => ActionResult::Failed(why),
                 }),
-                Do::Start => self.start(at, name)?,
-                Do::Wait => self.wait_for_end(at, name, board)?,
-                Do::Fence(why) => Some(self.fence(at, name, why)?),
-                Do::Stop => {
+                AgentAction::Start => self.start(at, name)?,
+                AgentAction::Wait => self.wait_for_end(at, name, applied_state)?,
+                AgentAction::Fence(why) => Some(self.fence(at, name, why)?),
+                AgentAction::Stop => {
                     self.stop_program(at, name);
-                    Some(Saw::Done)
+                    Some(ActionResult::Done)
                 }
-                Do::Report(ended) => self.report_end(at, name, *ended, board)?,
-                Do::Rest(us) => self.waited(at, name, us).then_some(Saw::Done),
+                AgentAction::Report(ended) => self.report_end(at, name, *ended, applied_state)?,
+                AgentAction::Rest(us) => self.waited(at, name, us).then_some(ActionResult::Done),
             };
             let Some(saw) = saw else { return Ok(()) };
-            if let Some(tended) = self.machines[at].programs.tends.tended.get_mut(name) {
-                tended.until_us = None;
-                tended.tending.saw(saw);
+            if let Some(tracked) = self.machines[at].programs.trackers.tracked.get_mut(name) {
+                tracked.until_us = None;
+                tracked.tracker.on_result(saw);
             }
         }
     }
 
     /// Whether a command has waited so long; if not, it is looked at again then.
-    fn waited(&mut self, at: usize, name: &Name, us: u64) -> bool {
+    fn waited(&mut self, at: usize, name: &CommandId, us: u64) -> bool {
         let now_us = self.now_us;
-        let tended = self.machines[at].programs.tends.tended.get_mut(name);
-        let Some(tended) = tended else { return false };
-        match tended.until_us {
+        let tracked = self.machines[at].programs.trackers.tracked.get_mut(name);
+        let Some(tracked) = tracked else { return false };
+        match tracked.until_us {
             Some(until_us) => now_us >= until_us,
             None => {
-                tended.until_us = Some(now_us + us);
-                self.after_in_life(at, us, Event::Tend);
+                tracked.until_us = Some(now_us + us);
+                self.after_in_life(at, us, Event::PollCommands);
                 false
             }
         }
@@ -197,63 +204,71 @@ impl Simulation {
 
     /// Starts a command: its journal says so first, then its shim gets the order. `None` until the
     /// shim has said something.
-    fn start(&mut self, at: usize, name: &Name) -> Result<Option<Saw>, Halt> {
+    fn start(&mut self, at: usize, name: &CommandId) -> Result<Option<ActionResult>, Halt> {
         let planted = self.planted();
         let machine = &mut self.machines[at];
-        let Some(tended) = machine.programs.tends.tended.get_mut(name) else { return Ok(None) };
-        let Some(command) = tended.tending.command().cloned() else {
-            return Ok(Some(Saw::Sealed));
+        let Some(tracked) = machine.programs.trackers.tracked.get_mut(name) else {
+            return Ok(None);
         };
-        if let Some(attempt) = tended.attempt.clone() {
+        let Some(command) = tracked.tracker.command().cloned() else {
+            return Ok(Some(ActionResult::Sealed));
+        };
+        if let Some(attempt) = tracked.attempt.clone() {
             return self.shim_said(at, name, &attempt);
         }
         self.reached(at, "command.start.before")?;
-        let story = shims::read(&self.machines[at].disk, name);
-        match story.admit(&command.digest, &planted) {
-            Admission::Begin => {}
-            Admission::OtherArguments => {
+        let summary = shims::read(&self.machines[at].disk, name);
+        match summary.admit(&command.digest, &planted) {
+            StartDecision::Begin => {}
+            StartDecision::OtherArguments => {
                 let why = "it was started with other arguments".to_owned();
-                return Ok(Some(Saw::Unrun(why)));
+                return Ok(Some(ActionResult::Unrun(why)));
             }
-            Admission::Known => {
+            StartDecision::Known => {
                 return Ok(Some(match self.command_state(at, name)? {
-                    Ok(CommandState::Refused { why }) => Saw::Unrun(why),
-                    Ok(_) => Saw::Started,
-                    Err(why) => Saw::Unrun(why),
+                    Ok(CommandState::Refused { why }) => ActionResult::Unrun(why),
+                    Ok(_) => ActionResult::Started,
+                    Err(why) => ActionResult::Unrun(why),
                 }));
             }
         }
         let nonce = format!("attempt-{}", self.number());
         let (epoch, digest) = (command.epoch, command.digest.clone());
-        let line = Line::Intent { nonce: nonce.clone(), epoch, digest, at_us: 0 };
+        let line = JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 0 };
         if let Err(why) = self.append(at, name, &line)? {
-            return Ok(Some(Saw::Unrun(why)));
+            return Ok(Some(ActionResult::Unrun(why)));
         }
         self.reached(at, "command.start.journaled")?;
-        if let Some(tended) = self.machines[at].programs.tends.tended.get_mut(name) {
-            tended.attempt = Some(nonce.clone());
+        if let Some(tracked) = self.machines[at].programs.trackers.tracked.get_mut(name) {
+            tracked.attempt = Some(nonce.clone());
         }
         self.order_shim(at, name, nonce, command);
         Ok(None)
     }
 
     /// What the shim of an attempt has said, by what the journal says since.
-    fn shim_said(&mut self, at: usize, name: &Name, nonce: &str) -> Result<Option<Saw>, Halt> {
+    fn shim_said(
+        &mut self,
+        at: usize,
+        name: &CommandId,
+        nonce: &str,
+    ) -> Result<Option<ActionResult>, Halt> {
         let machine = &mut self.machines[at];
         if machine.programs.shims.is_silent(name) {
             return Ok(None);
         }
-        if let Some(tended) = machine.programs.tends.tended.get_mut(name) {
-            tended.attempt = None;
+        if let Some(tracked) = machine.programs.trackers.tracked.get_mut(name) {
+            tracked.attempt = None;
         }
         let failed = || "the shim ended without a word".to_owned();
-        let saw = match shims::read(&machine.disk, name).give_back(nonce) {
-            GivenBack::Begun => Saw::Started,
-            GivenBack::Refused(why) => Saw::Unrun(why.to_owned()),
-            GivenBack::Gone => Saw::Unrun(failed()),
-            GivenBack::Void => {
-                let line = Line::Void { nonce: nonce.to_owned(), why: failed() };
-                self.append(at, name, &line)?.map_or_else(Saw::Unrun, |()| Saw::Unrun(failed()))
+        let saw = match shims::read(&machine.disk, name).on_failed_start(nonce) {
+            FailedStart::Begun => ActionResult::Started,
+            FailedStart::Refused(why) => ActionResult::Unrun(why.to_owned()),
+            FailedStart::Gone => ActionResult::Unrun(failed()),
+            FailedStart::Void => {
+                let line = JournalLine::Void { nonce: nonce.to_owned(), why: failed() };
+                self.append(at, name, &line)?
+                    .map_or_else(ActionResult::Unrun, |()| ActionResult::Unrun(failed()))
             }
         };
         self.reached(at, "command.start.after")?;
@@ -261,7 +276,12 @@ impl Simulation {
     }
 
     /// How a command ended; `None` while it goes on.
-    fn wait_for_end(&mut self, at: usize, name: &Name, board: &State) -> Result<Option<Saw>, Halt> {
+    fn wait_for_end(
+        &mut self,
+        at: usize,
+        name: &CommandId,
+        applied_state: &State,
+    ) -> Result<Option<ActionResult>, Halt> {
         let end = match self.command_state(at, name)? {
             Ok(CommandState::Ended(end)) => *end,
             Ok(CommandState::Refused { why }) => {
@@ -271,47 +291,49 @@ impl Simulation {
                 CommandEnd::without_run(CommandResult::Indeterminate, evidence)
             }
             Ok(CommandState::NotStarted) => {
-                return Ok(Some(Saw::Failed("it was not started on this node".to_owned())));
+                return Ok(Some(ActionResult::Failed(
+                    "it was not started on this node".to_owned(),
+                )));
             }
-            Err(why) => return Ok(Some(Saw::Failed(why))),
+            Err(why) => return Ok(Some(ActionResult::Failed(why))),
             Ok(CommandState::Starting | CommandState::Running) => {
                 // Its deadline is looked at even if nothing happens.
-                let clock_us = self.moment(at, board).clock_us;
-                let tended = self.machines[at].programs.tends.tended.get_mut(name);
-                if let Some(tended) = tended
-                    && tended.until_us.is_none()
-                    && tended.tending.is_under_way()
-                    && let Some(job) = board.jobs.get(&name.0)
+                let clock_us = self.moment(at, applied_state).clock_us;
+                let tracked = self.machines[at].programs.trackers.tracked.get_mut(name);
+                if let Some(tracked) = tracked
+                    && tracked.until_us.is_none()
+                    && tracked.tracker.is_under_way()
+                    && let Some(job) = applied_state.jobs.get(&name.0)
                 {
                     let left_us = job.deadline_us.saturating_sub(clock_us);
-                    tended.until_us = Some(self.now_us + left_us);
-                    self.after_in_life(at, left_us + left_us / 1_000 + 1, Event::Tend);
+                    tracked.until_us = Some(self.now_us + left_us);
+                    self.after_in_life(at, left_us + left_us / 1_000 + 1, Event::PollCommands);
                 }
                 return Ok(None);
             }
         };
-        Ok(Some(Saw::Ended(Box::new(end))))
+        Ok(Some(ActionResult::Ended(Box::new(end))))
     }
 
     /// Sees to it that a command that has not run never does.
-    fn fence(&mut self, at: usize, name: &Name, why: String) -> Result<Saw, Halt> {
+    fn fence(&mut self, at: usize, name: &CommandId, why: String) -> Result<ActionResult, Halt> {
         let machine = &self.machines[at];
-        let tended = machine.programs.tends.tended.get(name);
-        let epoch = tended.map_or(0, |tended| tended.tending.epoch());
-        let story = shims::read(&machine.disk, name);
-        if !story.may_refuse() {
-            return Ok(Saw::Fenced(story.refused.is_some()));
+        let tracked = machine.programs.trackers.tracked.get(name);
+        let epoch = tracked.map_or(0, |tracked| tracked.tracker.epoch());
+        let summary = shims::read(&machine.disk, name);
+        if !summary.may_refuse() {
+            return Ok(ActionResult::Fenced(summary.refused.is_some()));
         }
         self.reached(at, "command.fence.before")?;
-        let line = Line::Refused { epoch, why, at_us: 0 };
+        let line = JournalLine::Refused { epoch, why, at_us: 0 };
         if let Err(why) = self.append(at, name, &line)? {
-            return Ok(Saw::Failed(why));
+            return Ok(ActionResult::Failed(why));
         }
         let node = self.machines[at].identity.node;
         invariants::commands_are_fenced(&mut self.ledger, name, node)?;
         self.counts.fences += 1;
         self.reached(at, "command.fence.after")?;
-        Ok(Saw::Fenced(true))
+        Ok(ActionResult::Fenced(true))
     }
 
     /// Tells the master how a command ended. Its answer is State's: the command is not open there
@@ -319,17 +341,17 @@ impl Simulation {
     fn report_end(
         &mut self,
         at: usize,
-        name: &Name,
+        name: &CommandId,
         ended: CommandEnded,
-        board: &State,
-    ) -> Result<Option<Saw>, Halt> {
-        if is_in_log(board, name) {
-            return Ok(Some(Saw::Told(true)));
+        applied_state: &State,
+    ) -> Result<Option<ActionResult>, Halt> {
+        if is_in_log(applied_state, name) {
+            return Ok(Some(ActionResult::Told(true)));
         }
-        let tended = self.machines[at].programs.tends.tended.get(name);
-        let new = tended.is_some_and(|tended| tended.until_us.is_none());
+        let tracked = self.machines[at].programs.trackers.tracked.get(name);
+        let new = tracked.is_some_and(|tracked| tracked.until_us.is_none());
         if self.waited(at, name, ANSWER_US) {
-            return Ok(Some(Saw::Told(false)));
+            return Ok(Some(ActionResult::Told(false)));
         }
         if new {
             self.reached(at, "command.report")?;
@@ -358,13 +380,13 @@ impl Simulation {
 }
 
 /// Whether State knows how the command ended, or does not want to know any more.
-fn is_in_log(board: &State, name: &Name) -> bool {
-    let open = board.running.contains(&name.0)
-        && board.jobs.get(&name.0).is_some_and(|job| {
+fn is_in_log(applied_state: &State, name: &CommandId) -> bool {
+    let open = applied_state.running.contains(&name.0)
+        && applied_state.jobs.get(&name.0).is_some_and(|job| {
             let mut open = job.open_commands();
             open.any(|command| command.key == name.1)
         });
-    let doubt = board.doubts.get(&name.0);
+    let doubt = applied_state.doubts.get(&name.0);
     let doubted = doubt.is_some_and(|doubt| doubt.commands.iter().any(|(key, _)| *key == name.1));
     !open && !doubted
 }

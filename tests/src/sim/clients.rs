@@ -2,10 +2,10 @@
 //! what it was told. What they saw of registers goes into the observer's notes.
 
 use super::export::Exported;
+use super::injected_bugs::Plant;
 use super::invariants;
 use super::ledger::Acknowledged;
-use super::linear::{Act, Observed, Seen};
-use super::plant::Plant;
+use super::linearizability::{Act, Observed, Seen};
 use super::simulation::{Event, Simulation};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;

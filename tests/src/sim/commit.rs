@@ -1,12 +1,12 @@
-//! What a master knows of the other members: the reports that [`tiebeam_executor::commit`] and the
+//! What a master knows of the other members: the reports that [`tiebeam_executor::commit_wait`] and the
 //! conductor ask for. Who is awaited, and for how long, is decided there and in core.
 
 use super::net::Report;
 use super::simulation::{FIRST_NODE, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::commit::Heard;
-use tiebeam_executor::commit::{self, Hearsay, Wait};
+use tiebeam_core::commit_wait::MemberProgress;
+use tiebeam_executor::commit_wait::{self, CommitWait, MemberView};
 
 /// Entries that a member may be behind and count as caught up.
 const NEAR: u64 = 64;
@@ -45,8 +45,8 @@ impl Reports {
     }
 
     /// Members that have reported nearly everything that `board` has, by node id.
-    pub(super) fn caught_up(&self, board: &State) -> BTreeSet<u32> {
-        let near = board.applied.saturating_sub(NEAR);
+    pub(super) fn caught_up(&self, applied_state: &State) -> BTreeSet<u32> {
+        let near = applied_state.applied.saturating_sub(NEAR);
         let near = self.applied.iter().filter(|(_, applied)| **applied >= near);
         near.map(|(at, _)| FIRST_NODE + *at as u32).collect()
     }
@@ -54,27 +54,29 @@ impl Reports {
 
 impl Simulation {
     /// What this node knows of the members, by raft id.
-    pub(super) fn hearsay(&self, at: usize) -> impl Hearsay + use<> {
+    pub(super) fn member_view(&self, at: usize) -> impl MemberView + use<> {
         let online_us = 20 * self.settings.pace.tick_us;
         let reports = &self.machines[at].pipeline.reports;
         let known = |(place, machine): (usize, &super::machine::Machine)| {
             let last_us = reports.heard_us.get(&place);
-            let heard = Heard {
+            let heard = MemberProgress {
                 applied: reports.applied.get(&place).copied().unwrap_or(0),
                 online: place == at || last_us.is_some_and(|us| self.now_us - us < online_us),
             };
             (machine.identity.raft, heard)
         };
-        let heard: BTreeMap<u64, Heard> = self.machines.iter().enumerate().map(known).collect();
+        let heard: BTreeMap<u64, MemberProgress> =
+            self.machines.iter().enumerate().map(known).collect();
         move |raft_id| heard.get(&raft_id).copied().unwrap_or_default()
     }
 
     /// Whether a call's wait for its change is over: then, whether this node may answer it.
-    pub(super) fn committed(&self, at: usize, wait: &Wait) -> Option<bool> {
+    pub(super) fn committed(&self, at: usize, wait: &CommitWait) -> Option<bool> {
         let process = self.machines[at].process.as_ref()?;
-        let (board, own, heard) = (&process.board, process.identity.node, self.hearsay(at));
-        let reached = commit::applied_by_all(board, own, &heard);
+        let (applied_state, own, heard) =
+            (&process.applied_state, process.identity.node, self.member_view(at));
+        let reached = commit_wait::applied_by_all(applied_state, own, &heard);
         let over = wait.is_over(reached, self.clock_us(at));
-        over.then(|| wait.answer(board, own, process.office(), &heard).is_some())
+        over.then(|| wait.answer(applied_state, own, process.leadership(), &heard).is_some())
     }
 }

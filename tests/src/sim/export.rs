@@ -4,7 +4,7 @@
 //! the client never learned what became of the call: it may have taken effect at any time after
 //! `call_ns`, once, or never.
 
-use super::linear::{Act, Seen};
+use super::linearizability::{Act, Seen};
 use serde::Serialize;
 use serde_json::{Value, json};
 

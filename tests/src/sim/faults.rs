@@ -9,8 +9,8 @@ use super::simulation::{Event, Simulation};
 use tiebeam_core::State;
 use tiebeam_core::proposal::{Body, Cancel};
 use tiebeam_replica::Input;
-use tiebeam_replica::seams::Rng;
-use tiebeam_replica::seams::mem::{MemDisk, SeededRng, Stop};
+use tiebeam_replica::env::Rng;
+use tiebeam_replica::env::mem::{CrashMode, MemDisk, SeededRng};
 
 /// Ten years in microseconds.
 const TEN_YEARS_US: i64 = 10 * 365 * 24 * 3_600_000_000;
@@ -45,7 +45,7 @@ impl Simulation {
             }
             2 => {
                 self.counts.fault("kill");
-                self.dies(at, "the process is killed", Some(Stop::Kill));
+                self.dies(at, "the process is killed", Some(CrashMode::Kill));
             }
             3..=5 => self.arm(at),
             6 => {
@@ -218,11 +218,11 @@ impl Simulation {
         }
     }
 
-    fn draw_stop(&mut self) -> Stop {
+    fn draw_stop(&mut self) -> CrashMode {
         match self.rng.below(4) {
-            0 => Stop::LoseAll,
-            1 => Stop::KeepAll,
-            _ => Stop::Random(self.rng.next_u64()),
+            0 => CrashMode::LoseAll,
+            1 => CrashMode::KeepAll,
+            _ => CrashMode::Random(self.rng.next_u64()),
         }
     }
 
@@ -242,8 +242,8 @@ impl Simulation {
     /// Cancels a job that is at this stage, or looks for one again soon.
     pub(super) fn cancel(&mut self, stage: usize, looks: u32) {
         let found = self.master().and_then(|master| {
-            let board = self.machines[master].board()?;
-            Some((master, at_stage(board, stage)?))
+            let applied_state = self.machines[master].applied_state()?;
+            Some((master, at_stage(applied_state, stage)?))
         });
         let Some((master, job)) = found else {
             if let Some(left) = looks.checked_sub(1) {
@@ -258,13 +258,13 @@ impl Simulation {
     }
 
     /// The process is gone. Unsynced writes go the way of `stop`; a restart comes later.
-    pub(super) fn dies(&mut self, at: usize, why: &str, stop: Option<Stop>) {
+    pub(super) fn dies(&mut self, at: usize, why: &str, stop: Option<CrashMode>) {
         if self.machines[at].process.take().is_none() {
             return;
         }
         let stop = match stop {
             Some(stop) => stop,
-            None if self.rng.one_in(3) => Stop::Kill,
+            None if self.rng.one_in(3) => CrashMode::Kill,
             None => self.draw_stop(),
         };
         self.trace_of(at, || format!("{why}; {stop:?}"));
@@ -273,7 +273,7 @@ impl Simulation {
         machine.last_stop = stop;
         machine.disk.restart(stop);
         machine.programs.daemon_gone();
-        if stop != Stop::Kill {
+        if stop != CrashMode::Kill {
             machine.programs.power_cut();
             machine.written = false;
         }
@@ -299,7 +299,7 @@ impl Simulation {
     fn rot(&mut self, at: usize) -> Result<(), Halt> {
         self.counts.fault("bit flip on a copy");
         let copy = self.machines[at].disk.image();
-        copy.restart(Stop::Kill);
+        copy.restart(CrashMode::Kill);
         let mut paths = copy.paths();
         paths.retain(|path| path.starts_with("log/") || path.starts_with("snapshots/"));
         if paths.is_empty() {
@@ -323,7 +323,7 @@ impl Simulation {
     /// clock.
     fn rot_for_good(&mut self, at: usize) {
         let rotten = self.machines[at].disk.image();
-        rotten.restart(Stop::Kill);
+        rotten.restart(CrashMode::Kill);
         let log = rotten.paths().into_iter().find(|path| path.starts_with("log/"));
         let turned = log.is_some_and(|path| rotten.flip_bit(&path, FIRST_RECORD_AT, 0));
         if turned && self.lose_disk(at, "its disk has rotted", rotten) {
@@ -340,7 +340,7 @@ impl Simulation {
             return Ok(());
         };
         let last = process.last_index();
-        invariants::damage_is_detected(&self.ledger, &process.board, what)?;
+        invariants::damage_is_detected(&self.ledger, &process.applied_state, what)?;
         let promised = if self.machines[at].written { self.machines[at].promised } else { 0 };
         invariants::what_was_promised_is_there(promised, last)?;
         if self.machines.len() == 1 && self.machines[at].written {
@@ -360,29 +360,30 @@ impl Simulation {
                 process.receive(Input::Persisted { group });
             }
             process.round();
-            while process.has_entries() && process.board.applied < last {
+            while process.has_entries() && process.applied_state.applied < last {
                 process.apply(&mut ledger)?;
             }
-            if process.board.applied >= last {
+            if process.applied_state.applied >= last {
                 break;
             }
         }
-        Ok((*process.board).clone())
+        Ok((*process.applied_state).clone())
     }
 }
 
 /// A job at this stage, of those in [`CANCELLED_AT`].
-fn at_stage(board: &State, stage: usize) -> Option<u64> {
+fn at_stage(applied_state: &State, stage: usize) -> Option<u64> {
     let running = |fits: fn(&tiebeam_core::Job) -> bool| {
-        let fits = |sequence: &&u64| board.jobs.get(*sequence).is_some_and(|job| fits(job));
-        board.running.iter().find(fits).copied()
+        let fits = |sequence: &&u64| applied_state.jobs.get(*sequence).is_some_and(|job| fits(job));
+        applied_state.running.iter().find(fits).copied()
     };
     match stage {
-        0 => board.waiting.iter().next().copied(),
+        0 => applied_state.waiting.iter().next().copied(),
         1 => running(|job| job.commands.is_empty()),
         2 => running(|job| job.open_commands().next().is_some()),
         3 => running(|job| !job.commands.is_empty() && job.open_commands().next().is_none()),
-        4 => board.uncommitted.iter().next().copied(),
-        _ => Some(board.last_job).filter(|job| *job > 0 && !board.jobs.contains_key(job)),
+        4 => applied_state.uncommitted.iter().next().copied(),
+        _ => Some(applied_state.last_job)
+            .filter(|job| *job > 0 && !applied_state.jobs.contains_key(job)),
     }
 }

@@ -5,7 +5,7 @@
 //! read it; it judges nothing.
 
 use super::export::Exported;
-use super::linear::History;
+use super::linearizability::History;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
@@ -14,7 +14,7 @@ use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::Entry;
-use tiebeam_replica::prefix::Held;
+use tiebeam_replica::compaction::DurableRange;
 
 /// The State after an entry, in short: equal on every replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(super) struct Ledger {
     /// Texts that must not be on a disk.
     pub(super) secrets: BTreeSet<String>,
     /// What each member, by raft id, was last seen to have durably in its history.
-    pub(super) held: BTreeMap<u64, Held>,
+    pub(super) held: BTreeMap<u64, DurableRange>,
     /// Who leads in each term.
     pub(super) leaders: BTreeMap<u64, u32>,
     /// Commands that the log holds, by job, key and node, with the term of their intent.
@@ -138,7 +138,7 @@ impl Ledger {
 
     /// Notes what a member has durably in its history. One that was started again goes only as far
     /// as its snapshot until it has replayed its log: what it had is in there.
-    pub(super) fn sees_held(&mut self, raft_id: u64, held: Held) {
+    pub(super) fn sees_held(&mut self, raft_id: u64, held: DurableRange) {
         let seen = self.held.entry(raft_id).or_default();
         if held.to >= seen.to || held.from > seen.from {
             *seen = held;

@@ -4,21 +4,21 @@
 //! The turns mirror the daemon's threads; faults are drawn in [`super::faults`].
 
 use super::agent::Programs;
+use super::injected_bugs::Plant;
 use super::invariants::{self, Violation};
 use super::net::{Frame, Report};
 use super::pipeline::Pipeline;
-use super::plant::Plant;
 use super::process::{Halt, Identity, Process};
 use super::simulation::{Event, Phase, Simulation};
 use super::transfer::Transfers;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_proto::time::Time;
+use tiebeam_replica::compaction::DurableRange;
+use tiebeam_replica::env::Rng;
+use tiebeam_replica::env::mem::{CrashMode, MemDisk};
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::node::Halt as Stopped;
-use tiebeam_replica::prefix::Held;
-use tiebeam_replica::seams::Rng;
-use tiebeam_replica::seams::mem::{MemDisk, Stop};
 use tiebeam_replica::{Envelope, Input, Role, RoleReport};
 
 /// Time between two syncs of the history, at least, in microseconds.
@@ -53,7 +53,7 @@ pub(super) struct Machine {
     applying: bool,
     saving: bool,
     reporting: bool,
-    pub(super) last_stop: Stop,
+    pub(super) last_stop: CrashMode,
     /// How far the wall clock is off.
     pub(super) wall_offset_us: i64,
     /// How much faster than true time the monotonic clock runs, in parts per million.
@@ -78,7 +78,7 @@ pub(super) struct Machine {
     /// When each machine last refused it as one that is no member.
     denied_us: BTreeMap<usize, u64>,
     /// What each node has in its history, as it said.
-    held: BTreeMap<usize, Held>,
+    held: BTreeMap<usize, DurableRange>,
 }
 
 impl Machine {
@@ -101,7 +101,7 @@ impl Machine {
             applying: false,
             saving: false,
             reporting: false,
-            last_stop: Stop::Kill,
+            last_stop: CrashMode::Kill,
             wall_offset_us: 0,
             drift_ppm: 0,
             drift_since_us: (0, 0),
@@ -123,8 +123,8 @@ impl Machine {
     }
 
     /// The newest State that its process shows.
-    pub(super) fn board(&self) -> Option<&State> {
-        self.process.as_ref().map(|process| &*process.board)
+    pub(super) fn applied_state(&self) -> Option<&State> {
+        self.process.as_ref().map(|process| &*process.applied_state)
     }
 }
 
@@ -230,7 +230,7 @@ impl Simulation {
             }
         }
         self.machines[at].pipeline.new_role(role.term);
-        self.after_in_life(at, 50, Event::Conduct);
+        self.after_in_life(at, 50, Event::Schedule);
     }
 
     fn halted(&mut self, at: usize, why: Stopped) {
@@ -272,7 +272,10 @@ impl Simulation {
     /// Sends a frame, to a member as far as the sender knows.
     pub(super) fn send(&mut self, from: usize, to: usize, frame: Frame) {
         let to_raft = self.machines[to].identity.raft;
-        if self.machines[from].board().is_none_or(|board| board.member_of(to_raft).is_none()) {
+        if self.machines[from]
+            .applied_state()
+            .is_none_or(|applied_state| applied_state.member_of(to_raft).is_none())
+        {
             return;
         }
         let raft = matches!(frame, Frame::Raft(_));
@@ -296,10 +299,12 @@ impl Simulation {
         (from, peer): (usize, u64),
         frame: Frame,
     ) -> Result<(), Halt> {
-        let Some(board) = self.machines[at].board().filter(|_| !self.net.is_cut(from, at)) else {
+        let Some(applied_state) =
+            self.machines[at].applied_state().filter(|_| !self.net.is_cut(from, at))
+        else {
             return Ok(());
         };
-        if board.member_of(peer).is_none() {
+        if applied_state.member_of(peer).is_none() {
             self.counts.denied += 1;
             self.machines[from].denied_us.insert(at, self.now_us);
             return Ok(());
@@ -319,9 +324,9 @@ impl Simulation {
             Frame::Delivered(delivered) => {
                 self.receive(at, Input::SnapshotSent { peer, delivered });
             }
-            Frame::ChunkWish(wish) => self.give_chunk(at, from, &wish)?,
+            Frame::ChunkRequest(request) => self.give_chunk(at, from, &request)?,
             Frame::Chunk(chunk) => self.chunk_arrives(at, from, chunk)?,
-            Frame::RangeWish(wish) => self.give_range(at, from, &wish)?,
+            Frame::RangeRequest(request) => self.give_range(at, from, &request)?,
             Frame::Range(range) => self.range_arrives(at, &range)?,
             Frame::Report(report) => self.reported(at, from, report)?,
             Frame::CommandEnded(ended) => self.command_reported(at, *ended),
@@ -379,7 +384,7 @@ impl Simulation {
         let Some(process) = &self.machines[at].process else { return };
         let report = Report {
             term: process.role.term,
-            applied: process.board.applied,
+            applied: process.applied_state.applied,
             held: process.archive.held(),
         };
         // It may be gone when somebody acts on that.
@@ -394,7 +399,7 @@ impl Simulation {
         self.after_in_life(at, REPORT_EVERY_US, Event::ReportAgain);
         if self.machines.len() > 1 {
             self.report_soon(at);
-            self.leave_to_an_elder(at);
+            self.transfer_to_older_member(at);
         }
     }
 
@@ -410,10 +415,10 @@ impl Simulation {
 
     /// A master that a voter refuses, because that one has not heard of it, leaves its office to a
     /// member which that one may know.
-    fn leave_to_an_elder(&mut self, at: usize) {
+    fn transfer_to_older_member(&mut self, at: usize) {
         let machine = &self.machines[at];
         let Some(process) = machine.process.as_ref().filter(|one| one.is_master()) else { return };
-        let board = process.board.clone();
+        let applied_state = process.applied_state.clone();
         let place = |raft: u64| self.machines.iter().position(|one| one.identity.raft == raft);
         let refuses = |raft: u64| {
             let refused_us = place(raft).and_then(|other| machine.denied_us.get(&other));
@@ -421,12 +426,14 @@ impl Simulation {
         };
         let own = machine.identity.raft;
         let answers = |raft: u64| place(raft).is_some_and(|other| self.hears(at, other));
-        if !board.voters().any(|(_, voter)| refuses(voter.raft_id)) {
+        if !applied_state.voters().any(|(_, voter)| refuses(voter.raft_id)) {
             return;
         }
-        let elders = board.elders(own).filter(|elder| answers(*elder) && !refuses(*elder));
-        let elder = elders.min();
-        if let Some(to) = elder {
+        let elders = applied_state
+            .elders(own)
+            .filter(|older_member| answers(*older_member) && !refuses(*older_member));
+        let older_member = elders.min();
+        if let Some(to) = older_member {
             self.counts.fault("office left to an elder");
             self.receive(at, Input::Transfer { to: Some(to) });
         }
@@ -468,7 +475,7 @@ impl Simulation {
             }
             Err(why) if machine.disk.crashed().is_some() || is_of_the_disk(&why) => {
                 self.trace_of(at, || format!("could not start: {why}"));
-                let stop = Stop::Random(self.rng.next_u64());
+                let stop = CrashMode::Random(self.rng.next_u64());
                 self.machines[at].disk.restart(stop);
                 self.machines[at].life += 1;
                 self.after(1_000, Event::Restart(at));
@@ -518,17 +525,17 @@ impl Simulation {
         self.machines[at].applying = false;
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         let shown = process.apply(&mut self.ledger)?;
-        self.look_at_seats()?;
+        self.check_roles()?;
         self.machines[at].shown_us = self.clock_us(at);
         for (ticket, told) in shown.told {
             self.told(at, ticket, told)?;
         }
-        self.board_changed(at)?;
+        self.applied_changed(at)?;
         if self.settings.plant == Some(Plant::AnswerBeforeApply) {
             self.after_in_life(at, 3_000, Event::Show);
         }
         if shown.due {
-            self.after_in_life(at, 50, Event::Conduct);
+            self.after_in_life(at, 50, Event::Schedule);
         }
         if self.machines.len() > 1 {
             self.report_soon(at);
@@ -569,7 +576,7 @@ impl Simulation {
         if let Some(process) = &mut self.machines[at].process {
             process.show();
         }
-        self.board_changed(at)
+        self.applied_changed(at)
     }
 
     pub(super) fn sync_history(&mut self, at: usize) -> Result<(), Halt> {

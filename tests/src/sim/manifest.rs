@@ -54,7 +54,7 @@ fn digest(bytes: &[u8]) -> String {
 
 /// Asks for a piece of a snapshot.
 #[derive(Clone, Debug)]
-pub(super) struct ChunkWish {
+pub(super) struct ChunkRequest {
     /// The snapshot.
     pub(super) index: u64,
     /// The piece.
@@ -74,7 +74,7 @@ pub(super) struct Chunk {
 
 /// Asks for the records that end with `last`.
 #[derive(Clone, Debug)]
-pub(super) struct RangeWish {
+pub(super) struct RangeRequest {
     /// Chain index of the first one that is missing.
     pub(super) first: u64,
     /// Chain index of the last one that is missing.

@@ -7,20 +7,20 @@
 //! learner for a while, and goes; nobody tells it, so its process goes on for as long as it likes.
 //! A voter is removed only if those that stay are a majority that answers.
 
-use super::archive;
+use super::history;
+use super::injected_bugs::Plant;
 use super::invariants;
 use super::machine::Machine;
 use super::pipeline::Asker;
-use super::plant::Plant;
 use super::process::{self, Halt, Process};
 use super::simulation::{Event, Phase, Simulation};
 use tiebeam_core::State;
 use tiebeam_core::member::{MemberChange, MemberStep};
 use tiebeam_core::proposal::Body;
 use tiebeam_replica::Input;
+use tiebeam_replica::env::Rng;
+use tiebeam_replica::env::mem::{CrashMode, MemDisk};
 use tiebeam_replica::membership::Change;
-use tiebeam_replica::seams::Rng;
-use tiebeam_replica::seams::mem::{MemDisk, Stop};
 
 /// Time between two looks at where a change is, in microseconds.
 const LOOK_EVERY_US: u64 = 150_000;
@@ -94,15 +94,16 @@ impl Simulation {
     /// Whether the voters that answer the master without this one are a majority of all.
     fn is_majority_without(&self, at: usize) -> bool {
         let Some(master) = self.master() else { return false };
-        let Some(board) = self.machines[master].board() else { return false };
-        let voters: Vec<usize> = board.voters().filter_map(|(id, _)| self.place(id)).collect();
+        let Some(applied_state) = self.machines[master].applied_state() else { return false };
+        let voters: Vec<usize> =
+            applied_state.voters().filter_map(|(id, _)| self.place(id)).collect();
         let answers = |one: &&usize| **one != at && self.hears(master, **one);
         2 * voters.iter().filter(answers).count() > voters.len()
     }
 
     /// The machine is there without anything on its disk.
     fn wipe(&mut self, at: usize, why: &str) {
-        self.dies(at, why, Some(Stop::LoseAll));
+        self.dies(at, why, Some(CrashMode::LoseAll));
         let machine = &mut self.machines[at];
         machine.disk = MemDisk::new();
         machine.programs.power_cut();
@@ -111,9 +112,9 @@ impl Simulation {
         self.machines.iter_mut().for_each(|machine| machine.forget_held(at));
     }
 
-    fn newest_board(&self) -> Option<&State> {
-        let boards = self.machines.iter().filter_map(Machine::board);
-        boards.max_by_key(|board| board.applied)
+    fn newest_applied(&self) -> Option<&State> {
+        let boards = self.machines.iter().filter_map(Machine::applied_state);
+        boards.max_by_key(|applied_state| applied_state.applied)
     }
 
     /// Whether a job that is not settled has started a command on this node. With its disk goes its
@@ -121,7 +122,7 @@ impl Simulation {
     fn has_commands(&self, at: usize) -> bool {
         let node = self.machines[at].identity.node;
         let started = self.ledger.started.iter().filter(|(_, _, of)| *of == node);
-        let Some(newest) = self.newest_board() else { return true };
+        let Some(newest) = self.newest_applied() else { return true };
         let mut jobs = started.map(|(job, _, _)| job);
         jobs.any(|job| newest.jobs.contains_key(job) || newest.doubts.contains_key(job))
     }
@@ -129,8 +130,8 @@ impl Simulation {
     /// The cluster grows or shrinks by a machine, if nothing like it is under way. False if not.
     pub(super) fn grow_or_shrink(&mut self) -> bool {
         let (least, most) = self.settings.voters;
-        let Some(board) = self.newest_board() else { return false };
-        let voters = board.voters().count() as u32;
+        let Some(applied_state) = self.newest_applied() else { return false };
+        let voters = applied_state.voters().count() as u32;
         if self.course.is_some() || least == most {
             return false;
         }
@@ -163,16 +164,20 @@ impl Simulation {
     pub(super) fn rejoin_strangers(&mut self) {
         let joins = matches!(self.course, Some(Course::Joins(_)));
         let Some(master) = self.master().filter(|_| !joins) else { return };
-        let Some(newest) = self.newest_board() else { return };
+        let Some(newest) = self.newest_applied() else { return };
         let voters: Vec<u64> = newest.voters().map(|(_, voter)| voter.raft_id).collect();
         let stranger = (0..self.machines.len()).find(|at| {
             let machine = &self.machines[*at];
             let own = machine.identity.raft;
-            let knows = |board: &State| {
-                voters.iter().any(|voter| *voter != own && board.member_of(*voter).is_some())
+            let knows = |applied_state: &State| {
+                voters
+                    .iter()
+                    .any(|voter| *voter != own && applied_state.member_of(*voter).is_some())
             };
             let seated = newest.member_of(own).is_some() && !machine.out && *at != master;
-            seated && voters.len() > 2 && machine.board().is_some_and(|board| !knows(board))
+            seated
+                && voters.len() > 2
+                && machine.applied_state().is_some_and(|applied_state| !knows(applied_state))
         });
         if let Some(at) = stranger {
             self.counts.fault("stranger joins anew");
@@ -233,12 +238,12 @@ impl Simulation {
 
     fn next_of_join(&mut self, at: usize, master: usize) -> Step {
         let Some(process) = &self.machines[master].process else { return Step::Nothing };
-        let board = process.board.clone();
+        let applied_state = process.applied_state.clone();
         let knows = |raft_id: u64| process.membership().contains(raft_id);
         let machine = &self.machines[at];
         let (node, raft_id) = (machine.identity.node, machine.identity.raft);
-        let Some(member) = board.members.get(&node) else {
-            let raft_id = board.next_raft_id(node);
+        let Some(member) = applied_state.members.get(&node) else {
+            let raft_id = applied_state.next_raft_id(node);
             self.machines[at].identity.raft = raft_id;
             let key_hash = "0".repeat(64);
             let wanted = MemberChange::Add { node, raft_id, key_hash };
@@ -263,8 +268,8 @@ impl Simulation {
         if member.voter {
             return Step::Done;
         }
-        let near = board.applied.saturating_sub(NEAR);
-        let whole = |one: &Process| !one.archive.has_gap() && one.board.applied >= near;
+        let near = applied_state.applied.saturating_sub(NEAR);
+        let whole = |one: &Process| !one.archive.has_gap() && one.applied_state.applied >= near;
         match machine.process.as_ref().is_some_and(whole) {
             true => Step::Propose(Change::AddVoter(raft_id), promote),
             false => Step::Nothing,
@@ -274,12 +279,13 @@ impl Simulation {
     fn next_of_leave(&self, at: usize, master: usize, steps_down: bool) -> Step {
         let Some(process) = &self.machines[master].process else { return Step::Nothing };
         let (node, raft_id) = (self.machines[at].identity.node, self.machines[at].identity.raft);
-        let seated = process.board.members.get(&node).filter(|member| member.raft_id == raft_id);
+        let seated =
+            process.applied_state.members.get(&node).filter(|member| member.raft_id == raft_id);
         let Some(member) = seated else { return Step::Done };
         if master == at {
             return Step::HandOver;
         }
-        if member.voter && !self.have_majority_without(master, &process.board, node) {
+        if member.voter && !self.have_majority_without(master, &process.applied_state, node) {
             return Step::Nothing;
         }
         if member.voter && steps_down {
@@ -290,8 +296,9 @@ impl Simulation {
     }
 
     /// Whether a majority of the voters that stay without this one answers the master.
-    fn have_majority_without(&self, master: usize, board: &State, node: u32) -> bool {
-        let left: Vec<u32> = board.voters().map(|(id, _)| id).filter(|id| *id != node).collect();
+    fn have_majority_without(&self, master: usize, applied_state: &State, node: u32) -> bool {
+        let left: Vec<u32> =
+            applied_state.voters().map(|(id, _)| id).filter(|id| *id != node).collect();
         let answers = |id: &&u32| self.place(**id).is_some_and(|at| self.hears(master, at));
         left.iter().filter(answers).count() > left.len() / 2
     }
@@ -300,14 +307,14 @@ impl Simulation {
     /// empties the folder and joins again.
     fn boot_joined(&mut self, at: usize, master: usize) -> Result<(), Halt> {
         let Some(giver) = &self.machines[master].process else { return Ok(()) };
-        let (state, membership) = (giver.board.clone(), giver.membership().clone());
+        let (state, membership) = (giver.applied_state.clone(), giver.membership().clone());
         let seed = self.rng.next_u64();
         let machine: &mut Machine = &mut self.machines[at];
         machine.disk = MemDisk::new();
         if self.phase == Phase::Load && !self.settings.scripted && self.rng.one_in(8) {
             machine.disk.crash_after(self.rng.below(40));
         }
-        let made = archive::begin_at(&machine.disk, process::head_of(&state))
+        let made = history::begin_at(&machine.disk, process::head_of(&state))
             .map_err(|error| error.to_string())
             .and_then(|()| process::init(&machine.disk, seed, &state, membership));
         if let Err(why) = made {
@@ -322,7 +329,7 @@ impl Simulation {
 
     /// Looks at the voters' seats that were given since the last look: who sits there has a disk
     /// with nearly everything on it.
-    pub(super) fn look_at_seats(&mut self) -> Result<(), Halt> {
+    pub(super) fn check_roles(&mut self) -> Result<(), Halt> {
         for (raft_id, index) in std::mem::take(&mut self.ledger.seated) {
             let sits = |machine: &&Machine| machine.identity.raft == raft_id;
             let machine = self.machines.iter().find(sits);

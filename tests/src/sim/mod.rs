@@ -3,7 +3,7 @@
 //!
 //! A run is a function of its seed: `tiebeam-tests sim --seed S` prints every message of it. First
 //! faults come densely while clients call; then everything is healed, and what is open must end.
-//! What is looked at is in [`invariants`]; what proves that looking helps, in [`plant`]. A failing
+//! What is looked at is in [`invariants`]; what proves that looking helps, in [`injected_bugs`]. A failing
 //! seed is kept as a file under `tests/sim/found/`; stories that are told step by step are in
 //! `tests/sim/scripts/`.
 //!
@@ -23,39 +23,39 @@
 //! `machine` mirror.
 
 mod agent;
-mod archive;
-mod carry;
+mod apply;
+mod bootstrap;
 mod clients;
 pub mod command;
 mod commit;
-mod conductor;
 pub mod coverage;
 pub mod export;
 mod faults;
-mod first;
+mod final_checks;
+mod history;
+pub mod injected_bugs;
 pub mod invariants;
-mod last;
 mod ledger;
-pub mod linear;
+pub mod linearizability;
 mod machine;
 mod manifest;
 mod members;
 mod net;
 mod pipeline;
-pub mod plant;
 mod process;
 mod queues;
+mod scheduler;
 pub mod script;
 mod shims;
 mod simulation;
+mod trace_format;
 mod transfer;
-mod words;
 mod world;
 
 use coverage::Counts;
 use export::Exported;
+pub use injected_bugs::Plant;
 use invariants::{Essence, Violation};
-pub use plant::Plant;
 use simulation::Simulation;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -3,11 +3,11 @@
 //! It owns the links and their faults and says when, and how often, a frame arrives. It must not
 //! look into a frame, nor know what a node does with it. `Simulation` asks it for every frame sent.
 
-use super::manifest::{Chunk, ChunkWish, Manifest, Range, RangeWish};
+use super::manifest::{Chunk, ChunkRequest, Manifest, Range, RangeRequest};
 use std::collections::BTreeMap;
 use tiebeam_core::proposal::CommandEnded;
-use tiebeam_replica::prefix::Held;
-use tiebeam_replica::seams::mem::SeededRng;
+use tiebeam_replica::compaction::DurableRange;
+use tiebeam_replica::env::mem::SeededRng;
 
 /// Something that one node sends another.
 #[derive(Clone, Debug)]
@@ -19,11 +19,11 @@ pub(super) enum Frame {
     /// The receiver of an offer has all of it, or gives it up.
     Delivered(bool),
     /// Wants a piece of a snapshot.
-    ChunkWish(ChunkWish),
+    ChunkRequest(ChunkRequest),
     /// A piece of a snapshot.
     Chunk(Chunk),
     /// Wants records of the history.
-    RangeWish(RangeWish),
+    RangeRequest(RangeRequest),
     /// Records of the history.
     Range(Range),
     /// How far the sender is.
@@ -40,7 +40,7 @@ pub(super) struct Report {
     /// What it has applied.
     pub(super) applied: u64,
     /// What is durable in its history.
-    pub(super) held: Held,
+    pub(super) held: DurableRange,
 }
 
 impl Frame {
@@ -50,9 +50,11 @@ impl Frame {
             Frame::Raft(bytes) => format!("raft message of {} bytes", bytes.len()),
             Frame::Offer(_, manifest) => format!("offer of a snapshot at {}", manifest.index),
             Frame::Delivered(whole) => format!("delivered: {whole}"),
-            Frame::ChunkWish(wish) => format!("wish for chunk {} of {}", wish.nth, wish.index),
+            Frame::ChunkRequest(request) => {
+                format!("wish for chunk {} of {}", request.nth, request.index)
+            }
             Frame::Chunk(chunk) => format!("chunk {} of {}", chunk.nth, chunk.index),
-            Frame::RangeWish(wish) => format!("wish for records up to {}", wish.last),
+            Frame::RangeRequest(request) => format!("wish for records up to {}", request.last),
             Frame::Range(range) => format!("{} records up to {}", range.records.len(), range.last),
             Frame::Report(report) => format!("report {report:?}"),
             Frame::CommandEnded(ended) => format!("end of {} of job {}", ended.key, ended.job),

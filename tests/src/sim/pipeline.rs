@@ -2,17 +2,17 @@
 //!
 //! It drives [`tiebeam_executor::submit`], as the daemon's `pipeline` does, with time between the
 //! steps, so that every interleaving that its tasks can have comes up. What the master does without
-//! a call is in [`super::conductor`].
+//! a call is in [`super::scheduler`].
 
 use super::clients::{Reply, Request};
 use super::commit::Reports;
-use super::conductor::{Conducting, Running};
+use super::injected_bugs::{self, Plant, Planted};
 use super::invariants;
 use super::net::Report;
-use super::plant::{self, Plant, Planted};
 use super::process::{Halt, Process, Told};
+use super::scheduler::{Conducting, Running};
 use super::simulation::{Event, Simulation};
-use super::words::{named, shortly};
+use super::trace_format::{named, shortly};
 use super::world::{self, Live, Planned, SimWorld};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -22,9 +22,9 @@ use tiebeam_core::State;
 use tiebeam_core::admit::Kwargs;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::proposal::{Body, Plan, Submission, Write};
-use tiebeam_executor::commit::{Wait, change_index};
+use tiebeam_executor::commit_wait::{CommitWait, change_index};
 use tiebeam_executor::submit::{
-    self, Admitted, Again, Answered, Attempts, Caller, Declined, Started,
+    self, AdmissionError, Admitted, Attempts, CallContext, RetryDecision, Started, SubmitOutcome,
 };
 use tiebeam_jobs::Job;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
@@ -62,14 +62,14 @@ enum Step {
     /// It waits for a job's end.
     Wait(String),
     /// It waits until the job's change is committed.
-    Commit(Arc<JobRecord>, Wait),
+    Commit(Arc<JobRecord>, CommitWait),
 }
 
 /// Who asked under a ticket.
 #[derive(Clone, Debug)]
 pub(super) enum Asker {
     Call(u64),
-    Conductor,
+    Scheduler,
     Runner(u64),
     /// The function of a job, for a command.
     Intent(u64, String),
@@ -155,7 +155,9 @@ impl Simulation {
     /// The job that the same call made before.
     fn made_before(&self, call: &Call) -> Option<String> {
         match self.settings.plant {
-            Some(Plant::ShareRequestIds) => plant::made_by_others(&call.admitted, &call.view),
+            Some(Plant::ShareRequestIds) => {
+                injected_bugs::made_by_others(&call.admitted, &call.view)
+            }
             _ => call.admitted.made_before(&call.view),
         }
     }
@@ -170,10 +172,11 @@ impl Simulation {
         let job = find(request)?;
         let nonce = format!("nonce-{}", self.number());
         let Some(process) = &self.machines[at].process else { return Err(no_master()) };
-        let view = process.board.clone();
+        let view = process.applied_state.clone();
         let facts = RequestFacts { protocol: "json-rpc".to_owned(), ..RequestFacts::default() };
         let submitted = self.wall(at);
-        let caller = Caller { user: request.user.clone(), request: facts.into(), nonce, submitted };
+        let caller =
+            CallContext { user: request.user.clone(), request: facts.into(), nonce, submitted };
         let kwargs = Kwargs {
             params: request.params.clone(),
             volatile: request.volatile,
@@ -185,8 +188,8 @@ impl Simulation {
         let others = (tiebeam_jobs::needs, digest, self.planted());
         let admitted = submit::admit(&view, &job.declaration, caller, kwargs, others);
         let admitted = admitted.map_err(|declined| match declined {
-            Declined::Malformed(error) => error,
-            Declined::Denied(why) => RpcError::new(ErrorCode::Forbidden, why),
+            AdmissionError::Malformed(error) => error,
+            AdmissionError::Denied(why) => RpcError::new(ErrorCode::Forbidden, why),
         })?;
         Ok(Call {
             client,
@@ -276,7 +279,7 @@ impl Simulation {
     /// The one-entry path if it can be taken; else the long one.
     fn reserve(&mut self, at: usize, number: u64, call: &mut Call) {
         let Some(process) = &mut self.machines[at].process else { return };
-        if !call.admitted.goes_once(&call.view, &mut process.flight) {
+        if !call.admitted.goes_once(&call.view, &mut process.inflight_locks) {
             return self.queue(at, number, call);
         }
         call.reserved = true;
@@ -346,8 +349,8 @@ impl Simulation {
             master: (process.identity.node, process.role.term),
             now: self.wall(at),
             state: view,
-            newest: process.board.clone(),
-            caught_up: self.machines[at].pipeline.reports.caught_up(&process.board),
+            newest: process.applied_state.clone(),
+            caught_up: self.machines[at].pipeline.reports.caught_up(&process.applied_state),
             revisions: process.archive.revisions.clone(),
             nonce: nonce.to_owned(),
             live,
@@ -382,7 +385,7 @@ impl Simulation {
         match asker {
             Asker::Call(number) => self.call_told(at, number, told)?,
             Asker::Runner(job) => self.runner_told(at, job, &told),
-            Asker::Conductor => self.conductor_told(at),
+            Asker::Scheduler => self.scheduler_notified(at),
             Asker::Intent(job, key) => self.intent_told(at, job, &key, &told),
             Asker::CatchUp => self.caught_up_told(at, &told)?,
             Asker::Agent => {}
@@ -411,24 +414,24 @@ impl Simulation {
             Told::Applied(index, answer) => (index, answer),
         };
         match submit::answered(answer) {
-            Answered::Stale => {
+            SubmitOutcome::Stale => {
                 let Some(process) = &self.machines[at].process else { return Ok(()) };
-                call.view = process.board.clone();
+                call.view = process.applied_state.clone();
                 match call.attempts.stale(&call.view, &call.admitted.locks) {
-                    Again::Queue => self.queue(at, number, &mut call),
-                    Again::Plan => {
+                    RetryDecision::Queue => self.queue(at, number, &mut call),
+                    RetryDecision::Plan => {
                         call.step = Step::Plan;
                         self.step_soon(at, number);
                     }
                 }
                 self.machines[at].pipeline.calls.insert(number, call);
             }
-            Answered::Refused(error) => {
+            SubmitOutcome::Refused(error) => {
                 self.give_back(at, &mut call);
                 self.note_told(index);
                 self.reply(call.client, call.attempt, Reply::Error(error));
             }
-            Answered::Started(Started { id, record }) => {
+            SubmitOutcome::Started(Started { id, record }) => {
                 self.give_back(at, &mut call);
                 self.note_told(index);
                 let changed = record.as_ref().is_some_and(|r| r.result.result_revision.is_some());
@@ -455,25 +458,27 @@ impl Simulation {
         if let Some(process) = &mut self.machines[at].process
             && std::mem::take(&mut call.reserved)
         {
-            process.flight.release(&call.admitted.locks);
+            process.inflight_locks.release(&call.admitted.locks);
         }
     }
 
     /// A volatile read, once the State is as new as its read index.
     fn read(&mut self, at: usize, number: u64, call: Call, index: u64) -> Result<(), Halt> {
         let Some(process) = &self.machines[at].process else { return Ok(()) };
-        let board = process.board.clone();
-        if board.applied < index && self.settings.plant != Some(Plant::ReadWithoutWait) {
+        let applied_state = process.applied_state.clone();
+        if applied_state.applied < index && self.settings.plant != Some(Plant::ReadWithoutWait) {
             self.machines[at].pipeline.calls.insert(number, call);
             return Ok(());
         }
-        if !process.office().is_master(&board) && !Plant::reads_anywhere(self.settings.plant) {
+        if !process.leadership().is_master(&applied_state)
+            && !Plant::reads_anywhere(self.settings.plant)
+        {
             // What another master did is in here, which may not show it yet.
             self.reply(call.client, call.attempt, Reply::Redirect(process.leader()));
             return Ok(());
         }
-        invariants::reads_see_what_was_committed(&board, call.floor)?;
-        let plan = self.plan_alone(at, &call, board.clone());
+        invariants::reads_see_what_was_committed(&applied_state, call.floor)?;
+        let plan = self.plan_alone(at, &call, applied_state.clone());
         let found = (plan.outcome == Outcome::Ok).then_some(plan.output).flatten();
         self.reply(call.client, call.attempt, Reply::Read(found.as_deref().cloned()));
         Ok(())
@@ -483,15 +488,15 @@ impl Simulation {
     fn end_of(&mut self, at: usize, number: u64, call: &mut Call, id: &str) -> Option<Reply> {
         let now_us = self.clock_us(at);
         let process = self.machines[at].process.as_ref()?;
-        let record = match process.board.live_job(id) {
+        let record = match process.applied_state.live_job(id) {
             Some(job) if !job.has_ended() => return None,
             Some(job) => job.record.clone(),
             None => process.archive.jobs.get(id)?.clone(),
         };
-        let Some(index) = change_index(&process.board, id) else {
+        let Some(index) = change_index(&process.applied_state, id) else {
             return Some(Reply::Done(record));
         };
-        let wait = Wait::begin(&process.board, process.office(), index, now_us);
+        let wait = CommitWait::begin(&process.applied_state, process.leadership(), index, now_us);
         if let Some(may) = self.committed(at, &wait) {
             return Some(committed(record, may));
         }
@@ -516,9 +521,9 @@ impl Simulation {
     }
 
     /// There is a new State: calls and commands that wait for it look at it.
-    pub(super) fn board_changed(&mut self, at: usize) -> Result<(), Halt> {
+    pub(super) fn applied_changed(&mut self, at: usize) -> Result<(), Halt> {
         self.calls_go_on(at)?;
-        self.tend(at)
+        self.poll_commands(at)
     }
 }
 

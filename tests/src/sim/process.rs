@@ -6,34 +6,34 @@
 
 mod writer;
 
-use super::archive::{Archive, OpenError};
-use super::carry::{Carried, carry_out};
-pub(super) use super::first::init;
-use super::first::log_settings;
+use super::apply::{Carried, carry_out};
+pub(super) use super::bootstrap::init;
+use super::bootstrap::log_settings;
+use super::history::{Archive, OpenError};
+use super::injected_bugs::{self, Plant};
 use super::invariants::{self, Applied};
 use super::ledger::Ledger;
 use super::manifest::Manifest;
-use super::plant::{self, Plant};
 pub(super) use super::queues::{Halt, Identity, Round, Shown, Told};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use tiebeam_core::effect::{Answer, Effect};
+use tiebeam_core::effect::{ApplyResult, Effect};
 use tiebeam_core::member::RaftId;
 use tiebeam_core::proposal::{Body, Header, Proposal};
 use tiebeam_core::{State, snapshot as state_bytes};
-use tiebeam_executor::Office;
-use tiebeam_executor::submit::Flight;
+use tiebeam_executor::Leadership;
+use tiebeam_executor::submit::InflightLocks;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::time::Time;
+use tiebeam_replica::compaction::{Compaction, DurableRange, SnapshotPosition};
+use tiebeam_replica::env::mem::{MemDisk, SeededRng};
+use tiebeam_replica::env::{Disk, DiskError};
 use tiebeam_replica::log::{Log, LogError};
 use tiebeam_replica::membership::{Change, Membership};
-use tiebeam_replica::prefix::{Held, Place, Prefix};
 use tiebeam_replica::recovery::{SNAPSHOT_FOLDER, recover};
-use tiebeam_replica::seams::mem::{MemDisk, SeededRng};
-use tiebeam_replica::seams::{Disk, DiskError};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{
-    Entry, EntryKind, Group, Input, Mark, Node, NodeSettings, Output, Role, RoleReport,
+    Entry, EntryKind, Input, LogPosition, Node, NodeSettings, Output, Role, RoleReport, WriteBatch,
 };
 
 /// Entries between two snapshots: few, so that every life sees some.
@@ -41,7 +41,7 @@ const SNAPSHOT_EVERY: u64 = 40;
 
 /// Something for the log writer.
 enum Work {
-    Append(Group),
+    Append(WriteBatch),
     Compact(u64),
     /// A leader's snapshot, to be durable before the group that follows.
     Install(SnapshotMeta, Vec<u8>),
@@ -61,7 +61,7 @@ pub(super) struct Process {
     disk: MemDisk,
     state: State,
     /// What readers and planners see.
-    pub(super) board: Arc<State>,
+    pub(super) applied_state: Arc<State>,
     pub(super) archive: Archive,
     membership: Membership,
     /// Proposals that wait for the round before them.
@@ -70,7 +70,7 @@ pub(super) struct Process {
     applying: VecDeque<Batch>,
     waiters: BTreeMap<u64, (u64, u64)>,
     /// Locks of plans on their way into the log.
-    pub(super) flight: Flight,
+    pub(super) inflight_locks: InflightLocks,
     pub(super) role: RoleReport,
     stamped_us: u64,
     since_snapshot: u64,
@@ -87,7 +87,7 @@ pub(super) struct Process {
     /// What the log would still have after a stop at this moment.
     pub(super) promised: u64,
     /// Which prefix of the log may be dropped.
-    pub(super) prefix: Prefix,
+    pub(super) prefix: Compaction,
     /// The newest record of the prefix that was dropped last, to be looked at.
     pub(super) dropped: Option<u64>,
     replay_to: u64,
@@ -120,8 +120,8 @@ impl Process {
         let last = found.log.last().index;
         let membership = found.start.snapshot.membership.clone();
         let mark = found.start.snapshot.mark;
-        let place = Place { index: mark.index, record: state.chain.index };
-        let prefix = Prefix::new(identity.raft, found.start.floor.index, place);
+        let place = SnapshotPosition { index: mark.index, record: state.chain.index };
+        let prefix = Compaction::new(identity.raft, found.start.floor.index, place);
         let mut settings = NodeSettings::new(identity.raft, nonce);
         if identity.plant == Some(Plant::KeepHangingMaster) {
             settings.stall_ticks = u64::MAX;
@@ -133,7 +133,7 @@ impl Process {
             node,
             log: found.log,
             disk: disk.clone(),
-            board: Arc::new(state.clone()),
+            applied_state: Arc::new(state.clone()),
             state,
             archive,
             membership,
@@ -141,7 +141,7 @@ impl Process {
             writing: VecDeque::new(),
             applying: VecDeque::new(),
             waiters: BTreeMap::new(),
-            flight: Flight::default(),
+            inflight_locks: InflightLocks::default(),
             stamped_us: now_us,
             since_snapshot: 0,
             fetched: None,
@@ -173,12 +173,12 @@ impl Process {
 
     /// Whether it leads and has applied its own first entry.
     pub(super) fn is_master(&self) -> bool {
-        self.office().is_master(&self.board)
+        self.leadership().is_master(&self.applied_state)
     }
 
     /// Its office, as raft last said.
-    pub(super) fn office(&self) -> Office {
-        Office { leads: self.role.role == Role::Leader, term: self.role.term }
+    pub(super) fn leadership(&self) -> Leadership {
+        Leadership { leads: self.role.role == Role::Leader, term: self.role.term }
     }
 
     /// Node id of the leader that it knows of.
@@ -250,7 +250,7 @@ impl Process {
     pub(super) fn round(&mut self) -> Round {
         let mut round = Round::default();
         loop {
-            if self.node.takes_proposals() {
+            if self.node.accepts_proposals() {
                 for proposal in std::mem::take(&mut self.gathered) {
                     self.node.receive(proposal);
                 }
@@ -319,7 +319,7 @@ impl Process {
     /// The node took a leader's snapshot: it is made durable in its turn.
     fn prepare_install(
         &mut self,
-        mark: Mark,
+        mark: LogPosition,
         membership: Membership,
         manifest: &[u8],
         round: &mut Round,
@@ -401,9 +401,9 @@ impl Process {
 
     /// Shows readers the newest State.
     pub(super) fn show(&mut self) {
-        let mut board = self.state.clone();
-        plant::forget_cancels(self.identity.plant, &mut board);
-        self.board = Arc::new(board);
+        let mut applied_state = self.state.clone();
+        injected_bugs::forget_cancels(self.identity.plant, &mut applied_state);
+        self.applied_state = Arc::new(applied_state);
     }
 
     fn apply_entry(
@@ -411,17 +411,17 @@ impl Process {
         entry: &Entry,
         ledger: &mut Ledger,
         shown: &mut Shown,
-    ) -> Result<Answer, Halt> {
+    ) -> Result<ApplyResult, Halt> {
         let skipped = self.identity.plant == Some(Plant::RestartWithoutReplay);
         if skipped && entry.index <= self.replay_to && entry.kind != EntryKind::Conf {
             (self.state.applied, self.state.term) = (entry.index, entry.term);
-            return Ok(Answer::Done);
+            return Ok(ApplyResult::Done);
         }
         let before = self.state.clone();
         let Carried { proposal, answer, effects, change } =
             carry_out(&mut self.state, entry).map_err(Halt::Exits)?;
         if let Some((change, accepted)) = change {
-            let told = accepted && !plant::counts_removed(self.identity.plant, change);
+            let told = accepted && !injected_bugs::counts_removed(self.identity.plant, change);
             self.receive(Input::ConfApplied { index: entry.index, accepted: told });
             if accepted {
                 let next = self.membership.with(change).map_err(|e| e.to_string());
@@ -503,7 +503,7 @@ impl Process {
         if self.identity.plant == Some(Plant::ForgetAppliedIndex) {
             state.applied -= 3;
         }
-        let mark = Mark { index: state.applied, term: state.term };
+        let mark = LogPosition { index: state.applied, term: state.term };
         if self.offered.as_ref().is_some_and(|(newest, _)| newest.index >= mark.index) {
             // A leader's snapshot was installed meanwhile.
             return Ok(());
@@ -516,18 +516,18 @@ impl Process {
         }
         // Its own members: those of now may be others.
         self.offer(meta, body);
-        let place = Place { index: mark.index, record: state.chain.index };
+        let place = SnapshotPosition { index: mark.index, record: state.chain.index };
         self.prefix.snapshotted(place);
         if self.identity.plant == Some(Plant::DropLogUnasked) {
             // Not even the older of two snapshots is waited for: there seems to be a newer one.
-            self.prefix.snapshotted(Place { index: place.index + 1, ..place });
+            self.prefix.snapshotted(SnapshotPosition { index: place.index + 1, ..place });
         }
         Ok(())
     }
 
     /// What the members hold of the history, by raft id.
-    pub(super) fn told(&mut self, held: BTreeMap<u64, Held>) -> Result<(), Halt> {
-        self.prefix.told(held);
+    pub(super) fn told(&mut self, held: BTreeMap<u64, DurableRange>) -> Result<(), Halt> {
+        self.prefix.on_durable_ranges(held);
         self.compact()
     }
 

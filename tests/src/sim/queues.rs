@@ -1,10 +1,10 @@
 //! What goes into a process and comes out of it: who it is, what it asks for, what it tells, and
 //! why it ends. Values only.
 
-use super::archive::Library;
+use super::history::Library;
+use super::injected_bugs::Plant;
 use super::invariants::Violation;
-use super::plant::Plant;
-use tiebeam_core::effect::Answer;
+use tiebeam_core::effect::ApplyResult;
 use tiebeam_replica::node::Halt as Stopped;
 use tiebeam_replica::{Envelope, RoleReport};
 
@@ -29,7 +29,7 @@ impl From<Violation> for Halt {
 #[derive(Debug)]
 pub(super) enum Told {
     /// The entry at this index was applied, and this is what apply said.
-    Applied(u64, Answer),
+    Applied(u64, ApplyResult),
     /// Nothing was proposed, or what was proposed never takes effect.
     Refused,
     /// Nobody can say whether it took effect.

@@ -40,7 +40,7 @@ use tiebeam_core::proposal::{Body, Cancel};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::Input;
-use tiebeam_replica::seams::mem::{MemDisk, Stop};
+use tiebeam_replica::env::mem::{CrashMode, MemDisk};
 
 /// Longest time that a story waits for something, in microseconds.
 const PATIENCE_US: u64 = 120_000_000;
@@ -54,7 +54,7 @@ struct Story {
 
 /// Runs a story and writes it anew: its commands, its own words, and what came of each command.
 pub fn retell(text: &str) -> Result<String, String> {
-    let mut story: Option<Story> = None;
+    let mut summary: Option<Story> = None;
     let mut out = String::new();
     for line in text.lines() {
         if line.starts_with('#') || line.is_empty() {
@@ -64,18 +64,18 @@ pub fn retell(text: &str) -> Result<String, String> {
         let Some(command) = line.strip_prefix("> ") else { continue };
         out.push_str(line);
         out.push('\n');
-        let mut told = match (&mut story, command.strip_prefix("start ")) {
+        let mut told = match (&mut summary, command.strip_prefix("start ")) {
             (None, Some(nodes)) => {
                 let mut new = Story::begin(nodes)?;
                 let told = new.until(&["master"])?;
-                story = Some(new);
+                summary = Some(new);
                 told
             }
-            (Some(story), None) => story.carry_out(command)?,
+            (Some(summary), None) => summary.carry_out(command)?,
             _ => return Err(format!("{command:?}: a story begins with one `start`")),
         };
-        if let Some(story) = &mut story {
-            let essence = story.essence();
+        if let Some(summary) = &mut summary {
+            let essence = summary.essence();
             told = essence.into_iter().chain(told).collect();
         }
         for line in told {
@@ -174,8 +174,8 @@ impl Story {
         let now_us = simulation.now_us;
         let nodes = simulation.machines.len();
         match (verb, more) {
-            ("kill", []) => simulation.dies(at, "the process is killed", Some(Stop::Kill)),
-            ("power", []) => simulation.dies(at, "the power is cut", Some(Stop::LoseAll)),
+            ("kill", []) => simulation.dies(at, "the process is killed", Some(CrashMode::Kill)),
+            ("power", []) => simulation.dies(at, "the power is cut", Some(CrashMode::LoseAll)),
             ("boot", []) => {
                 let started = simulation.restart(at);
                 started.map_err(|halt| format!("{halt:?}"))?;
@@ -310,25 +310,25 @@ impl Story {
 
     fn until(&mut self, condition: &[&str]) -> Result<Vec<String>, String> {
         let held = match condition {
-            ["master"] => self.wait(|story| story.master().is_some())?,
+            ["master"] => self.wait(|summary| summary.master().is_some())?,
             [node, "leads"] => {
                 let at = self.place(node)?;
-                self.wait(|story| story.simulation.is_master(at))?
+                self.wait(|summary| summary.simulation.is_master(at))?
             }
             [node, "down"] => {
                 let at = self.place(node)?;
-                self.wait(|story| story.simulation.machines[at].process.is_none())?
+                self.wait(|summary| summary.simulation.machines[at].process.is_none())?
             }
             [node, "back"] => {
                 let at = self.place(node)?;
-                self.wait(|story| !story.simulation.is_moving(at))?
+                self.wait(|summary| !summary.simulation.is_moving(at))?
             }
-            ["equal"] => self.wait(|story| story.simulation.rests())?,
+            ["equal"] => self.wait(|summary| summary.simulation.rests())?,
             ["job", job, stage] => {
                 let job = number(job)?;
                 let wanted = stages().find(|wanted| wanted.name() == *stage);
                 let wanted = wanted.ok_or_else(|| format!("{stage:?} is no stage"))?;
-                self.wait(|story| story.stage_of(job).is_some_and(|known| known >= wanted))?
+                self.wait(|summary| summary.stage_of(job).is_some_and(|known| known >= wanted))?
             }
             _ => return Err(format!("until {condition:?} is no command")),
         };
@@ -344,7 +344,7 @@ impl Story {
 
     fn answer(&mut self, name: &str) -> Result<Vec<String>, String> {
         let client = *self.calls.get(name).ok_or_else(|| format!("there is no call {name:?}"))?;
-        self.wait(|story| story.simulation.clients[client].told.is_some())?;
+        self.wait(|summary| summary.simulation.clients[client].told.is_some())?;
         let told = self.simulation.clients[client].told.clone();
         Ok(vec![format!("{name}: {}", told.as_deref().unwrap_or("no answer").trim())])
     }
@@ -355,7 +355,7 @@ impl Story {
         let body = Body::Cancel(Cancel { job, user, time, late: false });
         self.simulation.propose(at, super::pipeline::Asker::Agent, body);
         self.simulation.settle(at);
-        self.wait(|story| story.simulation.ledger.cancels.contains_key(&job))?;
+        self.wait(|summary| summary.simulation.ledger.cancels.contains_key(&job))?;
         let told = self.simulation.ledger.cancels.get(&job).unwrap_or(&"nothing");
         Ok(vec![format!("job {job}: {told}")])
     }
@@ -363,7 +363,8 @@ impl Story {
     fn show(&self, path: &str) -> Result<Vec<String>, String> {
         let path = Path::parse(path).map_err(|error| error.to_string())?;
         let of = |machine: &super::machine::Machine| {
-            let value = machine.board().map(|board| board.config.value(&path));
+            let value =
+                machine.applied_state().map(|applied_state| applied_state.config.value(&path));
             let text = match value {
                 None => "down".to_owned(),
                 Some(None) => "nothing".to_owned(),
@@ -385,7 +386,8 @@ impl Story {
                 None => String::new(),
                 Some(gap) => format!(", lacks records up to {}", gap.last),
             };
-            let (applied, revision) = (process.board.applied, process.board.revision);
+            let (applied, revision) =
+                (process.applied_state.applied, process.applied_state.revision);
             let node = machine.identity.node;
             format!("n{node}: {leads}, applied {applied}, revision {revision}{history}")
         };
@@ -402,7 +404,7 @@ impl Story {
     /// Heals everything and looks at everything.
     fn end(&mut self) -> Result<Vec<String>, String> {
         self.simulation.heal();
-        let rested = self.wait(|story| story.simulation.rests())?;
+        let rested = self.wait(|journal_summary| journal_summary.simulation.rests())?;
         if !rested {
             return Ok(vec!["it does not come to rest".to_owned()]);
         }

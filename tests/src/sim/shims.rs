@@ -3,32 +3,32 @@
 //! What a journal means is [`tiebeam_executor::journal`]'s. A program here is a span of time: it
 //! goes on when the daemon is killed, and is gone without a trace when the power is cut.
 
-use super::agent::Name;
+use super::agent::CommandId;
 use super::invariants;
 use super::process::Halt;
 use super::simulation::{Event, Simulation};
 use super::world;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::job::Command;
-use tiebeam_executor::end::{CommandEnd, CommandResult, CommandState, EndLine};
-use tiebeam_executor::journal::{self, Standing};
-use tiebeam_jobs::CommandWish;
-use tiebeam_replica::seams::mem::MemDisk;
-use tiebeam_replica::seams::{Disk, DiskError, OpenMode};
+use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState, EndLine};
+use tiebeam_executor::journal::{self, JournalStatus};
+use tiebeam_jobs::CommandRequest;
+use tiebeam_replica::env::mem::MemDisk;
+use tiebeam_replica::env::{Disk, DiskError, OpenMode};
 
 /// The folder of the journals.
 const FOLDER: &str = "journal";
 
 /// A line of a journal; a shim is named by the boot that it lives in.
-pub(super) type Line = journal::Line<u64>;
-type Story = journal::Story<u64>;
+pub(super) type Line = journal::JournalLine<u64>;
+type Story = journal::JournalSummary<u64>;
 
 /// The shims of a machine.
 #[derive(Default)]
 pub(super) struct Shims {
-    shims: BTreeMap<Name, Shim>,
+    shims: BTreeMap<CommandId, Shim>,
     /// Commands that somebody asked to stop.
-    stops: BTreeSet<Name>,
+    stops: BTreeSet<CommandId>,
     /// Raised by every loss of power.
     boot: u64,
 }
@@ -51,21 +51,21 @@ impl Shims {
     }
 
     /// Whether a shim was started and has not begun.
-    pub(super) fn is_silent(&self, name: &Name) -> bool {
+    pub(super) fn is_silent(&self, name: &CommandId) -> bool {
         self.shims.get(name).is_some_and(|shim| shim.ends_us.is_none())
     }
 
-    fn runs(&self, name: &Name, boot: u64) -> bool {
+    fn runs(&self, name: &CommandId, boot: u64) -> bool {
         boot == self.boot && self.shims.contains_key(name)
     }
 }
 
-fn path_of((job, key): &Name) -> String {
+fn path_of((job, key): &CommandId) -> String {
     format!("{FOLDER}/{job}-{key}")
 }
 
 /// What the journal of a command says.
-pub(super) fn read(disk: &MemDisk, name: &Name) -> Story {
+pub(super) fn read(disk: &MemDisk, name: &CommandId) -> Story {
     Story::parse(&disk.content(&path_of(name)).unwrap_or_default()).0
 }
 
@@ -87,8 +87,8 @@ fn append(disk: &mut MemDisk, path: &str, line: &Line) -> Result<(), DiskError> 
 /// Voids the attempts that no shim has taken over.
 pub(super) fn void_orphans(disk: &mut MemDisk) -> Result<(), DiskError> {
     for path in disk.paths().into_iter().filter(|path| path.starts_with(FOLDER)) {
-        let story = Story::parse(&disk.content(&path).unwrap_or_default()).0;
-        if let Some(nonce) = story.orphan() {
+        let summary = Story::parse(&disk.content(&path).unwrap_or_default()).0;
+        if let Some(nonce) = summary.orphan() {
             let why = "the daemon ended before the shim began".to_owned();
             append(disk, &path, &Line::Void { nonce: nonce.to_owned(), why })?;
         }
@@ -101,7 +101,7 @@ impl Simulation {
     pub(super) fn append(
         &mut self,
         at: usize,
-        name: &Name,
+        name: &CommandId,
         line: &Line,
     ) -> Result<Result<(), String>, Halt> {
         let disk = &mut self.machines[at].disk;
@@ -116,18 +116,18 @@ impl Simulation {
     pub(super) fn command_state(
         &mut self,
         at: usize,
-        name: &Name,
+        name: &CommandId,
     ) -> Result<Result<CommandState, String>, Halt> {
         let machine = &self.machines[at];
-        let story = read(&machine.disk, name);
-        let state = match story.standing(|boot| machine.programs.shims.runs(name, *boot)) {
-            Standing::NotStarted => CommandState::NotStarted,
-            Standing::Starting => CommandState::Starting,
-            Standing::Running => CommandState::Running,
-            Standing::Ended(end) => CommandState::Ended(Box::new(end_of(end))),
-            Standing::Unknown(evidence) => CommandState::Unknown { evidence },
-            Standing::Refused(why) => CommandState::Refused { why: why.to_owned() },
-            Standing::Vanished => {
+        let summary = read(&machine.disk, name);
+        let state = match summary.status(|boot| machine.programs.shims.runs(name, *boot)) {
+            JournalStatus::NotStarted => CommandState::NotStarted,
+            JournalStatus::Starting => CommandState::Starting,
+            JournalStatus::Running => CommandState::Running,
+            JournalStatus::Ended(end) => CommandState::Ended(Box::new(end_of(end))),
+            JournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
+            JournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
+            JournalStatus::Vanished => {
                 let evidence = "the node was started again while the command ran".to_owned();
                 let line = Line::Lost { evidence: evidence.clone(), at_us: 0 };
                 let noted = self.append(at, name, &line)?;
@@ -138,8 +138,15 @@ impl Simulation {
     }
 
     /// Starts a shim and gives it its order. It begins whether the daemon lives on or not.
-    pub(super) fn order_shim(&mut self, at: usize, name: &Name, nonce: String, command: Command) {
-        let ordered_at = self.machines[at].board().map_or(0, |board| board.applied);
+    pub(super) fn order_shim(
+        &mut self,
+        at: usize,
+        name: &CommandId,
+        nonce: String,
+        command: Command,
+    ) {
+        let ordered_at =
+            self.machines[at].applied_state().map_or(0, |applied_state| applied_state.applied);
         let shim = Shim { nonce, command, ordered_at, ends_us: None, end: None };
         self.machines[at].programs.shims.shims.insert(name.clone(), shim);
         let delay = 50 + self.rng.below(500);
@@ -147,7 +154,7 @@ impl Simulation {
     }
 
     /// A shim takes its attempt over, and only then starts the program.
-    pub(super) fn shim_begins(&mut self, at: usize, name: &Name) -> Result<(), Halt> {
+    pub(super) fn shim_begins(&mut self, at: usize, name: &CommandId) -> Result<(), Halt> {
         let planted = self.planted();
         let machine = &mut self.machines[at];
         let shims = &mut machine.programs.shims;
@@ -155,7 +162,7 @@ impl Simulation {
         let Some(shim) = shims.shims.get(name) else { return Ok(()) };
         let (nonce, command) = (shim.nonce.clone(), shim.command.clone());
         let ordered_at = shim.ordered_at;
-        self.after_in_life(at, 1, Event::Tend);
+        self.after_in_life(at, 1, Event::PollCommands);
         let machine = &mut self.machines[at];
         let line = Line::Running { nonce: nonce.clone(), shim: boot, cgroup: None, at_us: 0 };
         let begins = read(&machine.disk, name).may_begin(&nonce, &planted)
@@ -183,7 +190,7 @@ impl Simulation {
     }
 
     /// Asks a program to end.
-    pub(super) fn stop_program(&mut self, at: usize, name: &Name) {
+    pub(super) fn stop_program(&mut self, at: usize, name: &CommandId) {
         let machine = &mut self.machines[at];
         if !read(&machine.disk, name).may_stop() {
             return;
@@ -199,7 +206,7 @@ impl Simulation {
     pub(super) fn program_ends(
         &mut self,
         at: usize,
-        name: Name,
+        name: CommandId,
         how: CommandResult,
     ) -> Result<(), Halt> {
         let machine = &mut self.machines[at];
@@ -232,7 +239,7 @@ impl Simulation {
         shims.shims.remove(&name);
         shims.stops.remove(&name);
         self.trace_of(at, || format!("{} of job {} ended {}", name.1, name.0, how.name()));
-        self.after_in_life(at, 1, Event::Tend);
+        self.after_in_life(at, 1, Event::PollCommands);
         Ok(())
     }
 
@@ -254,7 +261,7 @@ fn end_of(end: &EndLine) -> CommandEnd {
 /// How long a program runs: its argument, in milliseconds.
 fn duration_of(command: &Command) -> Option<u64> {
     let opened = world::open(&command.spec)?;
-    let wish: CommandWish = serde_json::from_slice(&opened).ok()?;
-    let ms: u64 = wish.argv.get(1)?.parse().ok()?;
-    Some((1_000 * ms).min(1_000_000 * wish.timeout_s))
+    let request: CommandRequest = serde_json::from_slice(&opened).ok()?;
+    let ms: u64 = request.argv.get(1)?.parse().ok()?;
+    Some((1_000 * ms).min(1_000_000 * request.timeout_s))
 }

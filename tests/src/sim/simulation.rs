@@ -4,11 +4,11 @@
 //! whom it is for. Everything random comes from its one source, so a seed is a whole run.
 
 use super::agent;
-use super::archive::Library;
 use super::clients::{Client, Reply, Request};
 use super::coverage::Counts;
+use super::final_checks::Last;
+use super::history::Library;
 use super::invariants::{self, Essence, Violation};
-use super::last::Last;
 use super::ledger::Ledger;
 use super::machine::Machine;
 use super::members::Course;
@@ -21,12 +21,12 @@ use tiebeam_core::State;
 use tiebeam_core::genesis::Genesis;
 use tiebeam_core::member::RaftId;
 use tiebeam_core::state::Member;
-use tiebeam_executor::end::CommandResult;
+use tiebeam_executor::command_result::CommandResult;
 use tiebeam_proto::time::Time;
 use tiebeam_replica::Input;
+use tiebeam_replica::env::Rng;
+use tiebeam_replica::env::mem::{CrashMode, MemDisk, SeededRng};
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::seams::Rng;
-use tiebeam_replica::seams::mem::{MemDisk, SeededRng, Stop};
 
 /// 2026-11-20, the wall clock at the beginning.
 pub(super) const WALL_BEGIN_US: i64 = 1_795_132_800_000_000;
@@ -36,7 +36,7 @@ pub(super) const FIRST_NODE: u32 = 11;
 /// grace.
 const REST_US: u64 = 90_000_000;
 /// Events between two looks at everything.
-const LOOK_EVERY: u64 = 1_000;
+const POLL_INTERVAL: u64 = 1_000;
 /// Events of a minute with faults: no run comes near it unless it goes in circles.
 const EVENTS_A_MINUTE: u64 = 4_000_000;
 
@@ -71,9 +71,9 @@ pub(super) enum Event {
     /// A frame arrives from a machine, sent under this raft id.
     Deliver { from: usize, peer: u64, frame: Frame },
     /// A program on the machine ends.
-    ProgramEnds(agent::Name, CommandResult),
+    ProgramEnds(agent::CommandId, CommandResult),
     /// A shim begins, unless its attempt was taken back.
-    ShimBegins(agent::Name),
+    ShimBegins(agent::CommandId),
     /// The node's clock ticks.
     Tick,
     /// The log writer has its turn.
@@ -95,13 +95,13 @@ pub(super) enum Event {
     /// Nobody answered a ticket.
     Expire(u64),
     /// The conductor looks because something is due.
-    Conduct,
+    Schedule,
     /// The conductor looks because time has passed.
     Look,
     /// A job's function runs.
     Run(u64),
     /// The agent looks at its commands.
-    Tend,
+    PollCommands,
     /// The node says what is to be done.
     Settle,
     /// The member tells the others how far it is.
@@ -338,9 +338,9 @@ impl Simulation {
         if let Some(violation) = self.broken.take() {
             return Err(violation);
         }
-        if self.events.is_multiple_of(LOOK_EVERY) {
+        if self.events.is_multiple_of(POLL_INTERVAL) {
             let disks = self.machines.iter().map(|machine| &machine.disk);
-            invariants::standing(&mut self.ledger, disks)?;
+            invariants::status(&mut self.ledger, disks)?;
         }
         Ok(true)
     }
@@ -416,10 +416,10 @@ impl Simulation {
             Event::Snapshot(state, membership) => return self.saved(at, state, membership),
             Event::Call(call) => return self.call_steps(at, call),
             Event::Expire(ticket) => return self.expire(at, ticket),
-            Event::Conduct => return self.conduct(at),
+            Event::Schedule => return self.run_scheduler(at),
             Event::Look => return self.look(at),
             Event::Run(job) => return self.run_job(at, job),
-            Event::Tend => return self.tend(at),
+            Event::PollCommands => return self.poll_commands(at),
             Event::Settle => self.settle(at),
             Event::Report => self.report(at),
             Event::ReportAgain => self.report_again(at),
@@ -434,7 +434,7 @@ impl Simulation {
     fn go_on(&mut self) -> Result<bool, Violation> {
         let minutes = self.settings.pace.load_us / 60_000_000;
         if self.events / EVENTS_A_MINUTE > minutes.max(1) {
-            let boards = self.whole_machines().into_iter().filter_map(Machine::board);
+            let boards = self.whole_machines().into_iter().filter_map(Machine::applied_state);
             invariants::jobs_end_in_time(boards, self.now_us)?;
             return Ok(true);
         }
@@ -452,7 +452,8 @@ impl Simulation {
                     self.clients[0].last_reads = self.settings.registers().to_vec();
                     self.begin_the_last();
                 } else if self.now_us - self.healed_us > REST_US {
-                    let boards = self.whole_machines().into_iter().filter_map(Machine::board);
+                    let boards =
+                        self.whole_machines().into_iter().filter_map(Machine::applied_state);
                     invariants::jobs_end_in_time(boards, REST_US)?;
                     invariants::the_cluster_comes_back(&self.whole_machines(), REST_US)?;
                     invariants::requests_are_answered(self.open_calls(), REST_US)?;
@@ -484,11 +485,14 @@ impl Simulation {
         let whole = self.whole_machines();
         let running = || whole.iter().filter_map(|machine| machine.process.as_ref());
         let masters = running().filter(|process| process.is_master()).count();
-        let boards: Vec<&State> = whole.iter().filter_map(|machine| machine.board()).collect();
-        let applied = boards.first().map_or(0, |board| board.applied);
+        let boards: Vec<&State> =
+            whole.iter().filter_map(|machine| machine.applied_state()).collect();
+        let applied = boards.first().map_or(0, |applied_state| applied_state.applied);
         masters == 1
             && boards.len() == whole.len()
-            && boards.iter().all(|board| board.applied == applied && board.jobs.is_empty())
+            && boards.iter().all(|applied_state| {
+                applied_state.applied == applied && applied_state.jobs.is_empty()
+            })
             && running().all(|process| !process.archive.has_gap())
             && self.clients_rest()
             && self.open_calls() == 0
@@ -511,8 +515,8 @@ impl Simulation {
             machine.paused_until_us = 0;
             machine.hangs_until_us = 0;
             machine.disk.limit_bytes(None);
-            self.dies(at, "the power is cut for the last time", Some(Stop::LoseAll));
-            self.machines[at].disk.restart(Stop::Kill);
+            self.dies(at, "the power is cut for the last time", Some(CrashMode::LoseAll));
+            self.machines[at].disk.restart(CrashMode::Kill);
             self.after(20_000, Event::Restart(at));
         }
     }
@@ -534,7 +538,7 @@ impl Simulation {
             if alone {
                 invariants::acknowledged_entries_are_there(&self.ledger, again.last_index())?;
             }
-            let state = process.board.clone();
+            let state = process.applied_state.clone();
             invariants::whole(&mut self.ledger, &machine.disk, &state)?;
             newest = Some(state);
         }

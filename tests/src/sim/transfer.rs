@@ -5,21 +5,21 @@
 //! already is not fetched again, each piece is verified, and a node that cannot get it says so.
 //! Gaps of the history are filled from above, verified by the chain.
 
-use super::manifest::{Chunk, ChunkWish, Manifest, Range, RangeWish};
+use super::injected_bugs::Plant;
+use super::manifest::{Chunk, ChunkRequest, Manifest, Range, RangeRequest};
 use super::net::Frame;
-use super::plant::Plant;
 use super::process::Halt;
 use super::simulation::Simulation;
 use std::collections::BTreeSet;
 use tiebeam_replica::Input;
-use tiebeam_replica::seams::mem::SeededRng;
+use tiebeam_replica::env::mem::SeededRng;
 
 /// Ticks after which a wish is repeated.
-const WISH_TICKS: u64 = 3;
+const REQUEST_TICKS: u64 = 3;
 /// Ticks without a new chunk after which a snapshot is given up.
 const GIVE_UP_TICKS: u64 = 60;
 /// Chunks that are asked for at once.
-const WISHES_MAX: usize = 4;
+const COMMANDS_MAX: usize = 4;
 
 /// A snapshot that is being fetched.
 struct Fetch {
@@ -82,18 +82,18 @@ impl Simulation {
     fn ask_chunks(&mut self, at: usize) {
         let transfers = &mut self.machines[at].transfers;
         let Some(fetch) = &mut transfers.fetch else { return };
-        if transfers.ticks >= fetch.asked_tick + WISH_TICKS {
+        if transfers.ticks >= fetch.asked_tick + REQUEST_TICKS {
             fetch.asked.clear();
         }
         fetch.asked_tick = transfers.ticks;
         let (from, index) = (fetch.from, fetch.manifest.index);
-        let room = WISHES_MAX.saturating_sub(fetch.asked.len());
+        let room = COMMANDS_MAX.saturating_sub(fetch.asked.len());
         let missing = fetch.chunks.iter().enumerate().filter(|(_, chunk)| chunk.is_none());
         let missing = missing.map(|(nth, _)| nth).filter(|nth| !fetch.asked.contains(nth));
         let missing: Vec<usize> = missing.take(room).collect();
         fetch.asked.extend(&missing);
         for nth in missing {
-            self.send(at, from, Frame::ChunkWish(ChunkWish { index, nth }));
+            self.send(at, from, Frame::ChunkRequest(ChunkRequest { index, nth }));
         }
     }
 
@@ -101,17 +101,17 @@ impl Simulation {
         &mut self,
         at: usize,
         to: usize,
-        wish: &ChunkWish,
+        request: &ChunkRequest,
     ) -> Result<(), Halt> {
         self.reached(at, "chunk.given")?;
         let Some(process) = &self.machines[at].process else { return Ok(()) };
         let bytes = process.offered.as_ref().and_then(|(manifest, body)| {
             let bytes = super::manifest::chunk_bytes(body);
-            let from = (wish.nth * bytes).min(body.len());
+            let from = (request.nth * bytes).min(body.len());
             let to = (from + bytes).min(body.len());
-            (manifest.index == wish.index).then(|| body.get(from..to).map(<[u8]>::to_vec))?
+            (manifest.index == request.index).then(|| body.get(from..to).map(<[u8]>::to_vec))?
         });
-        let chunk = Chunk { index: wish.index, nth: wish.nth, bytes };
+        let chunk = Chunk { index: request.index, nth: request.nth, bytes };
         self.send(at, to, Frame::Chunk(chunk));
         Ok(())
     }
@@ -177,7 +177,7 @@ impl Simulation {
             if late(fetch.moved_tick, GIVE_UP_TICKS) {
                 // Told that it failed, the leader offers it again.
                 let _ = self.fetched(at, false);
-            } else if late(fetch.asked_tick, WISH_TICKS) {
+            } else if late(fetch.asked_tick, REQUEST_TICKS) {
                 self.ask_chunks(at);
             }
         }
@@ -193,25 +193,25 @@ impl Simulation {
         let others = self.machines.len() as u64 - 1;
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
-        let Some(wish) = process.archive.gap().filter(|_| others > 0) else { return };
+        let Some(request) = process.archive.gap().filter(|_| others > 0) else { return };
         let asked = machine.transfers.range_asked_tick;
-        if asked.is_some_and(|since| machine.transfers.ticks < since + WISH_TICKS) {
+        if asked.is_some_and(|since| machine.transfers.ticks < since + REQUEST_TICKS) {
             return;
         }
         machine.transfers.range_asked_tick = Some(machine.transfers.ticks);
         let peer = pick_other(&mut self.rng, at, others);
-        self.send(at, peer, Frame::RangeWish(wish));
+        self.send(at, peer, Frame::RangeRequest(request));
     }
 
     pub(super) fn give_range(
         &mut self,
         at: usize,
         to: usize,
-        wish: &RangeWish,
+        request: &RangeRequest,
     ) -> Result<(), Halt> {
         self.reached(at, "range.given")?;
         let Some(process) = &self.machines[at].process else { return Ok(()) };
-        let mut range = process.archive.range(wish);
+        let mut range = process.archive.range(request);
         if self.settings.plant == Some(Plant::SpoilHistory)
             && let Some(record) = range.records.first_mut()
         {
@@ -243,7 +243,7 @@ impl Simulation {
             }
             self.settle(at);
             // Who waits for the end of a job may find it now.
-            self.board_changed(at)?;
+            self.applied_changed(at)?;
         }
         Ok(())
     }

@@ -12,10 +12,10 @@ use std::task::{Context, Poll, Waker};
 use tiebeam_core::declaration::Params;
 use tiebeam_core::proposal::Plan;
 use tiebeam_core::{Path, State, Tree, diff, job};
-use tiebeam_executor::command::{self, Ask, Presence, Refusal};
+use tiebeam_executor::command::{self, CommandAction, CommandRefusal, Presence};
 use tiebeam_jobs::world::{
-    CertificateOffer, CheckedCertificate, CommandWish, DebugFound, DebugWish, DerivedSecret, Part,
-    SealedSecret, World,
+    CertificateInput, CheckedCertificate, ChildJob, CommandRequest, DebugArchive, DebugRequest,
+    DerivedSecret, SealedSecret, World,
 };
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
@@ -36,7 +36,7 @@ pub(super) enum Planned {
 /// What a job function needs in the log before it goes on.
 pub(super) enum Wanted {
     /// The intent of a command.
-    Intent(CommandWish),
+    Intent(CommandRequest),
     /// That the node of this command stayed away, under the second key.
     Absence(String, String),
 }
@@ -48,7 +48,7 @@ pub(super) type Asked = Arc<Mutex<BTreeMap<String, u64>>>;
 pub(super) struct Live {
     pub(super) job: Arc<job::Job>,
     /// Commands that its function cannot have.
-    pub(super) refused: BTreeMap<String, Refusal>,
+    pub(super) refused: BTreeMap<String, CommandRefusal>,
     /// Its function is not waited for any more.
     pub(super) given_up: bool,
     /// Members that do not answer; none for a job that is to stop.
@@ -60,11 +60,11 @@ pub(super) struct Live {
 
 impl Live {
     /// How the node of a command is seen.
-    fn presence(&self, wish: &CommandWish) -> Presence {
+    fn presence(&self, request: &CommandRequest) -> Presence {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        let since_us = *asked.entry(wish.key.clone()).or_insert(self.now_us);
-        let online = !self.offline.contains(&wish.node);
-        Presence::of(online, self.now_us - since_us, 1_000_000 * wish.timeout_s)
+        let since_us = *asked.entry(request.key.clone()).or_insert(self.now_us);
+        let online = !self.offline.contains(&request.node);
+        Presence::of(online, self.now_us - since_us, 1_000_000 * request.timeout_s)
     }
 }
 
@@ -109,8 +109,8 @@ pub(super) fn plan(job: &Job, user: &str, params: &Params, world: SimWorld) -> P
 }
 
 /// Digest of a command's arguments.
-pub(super) fn digest_of(wish: &CommandWish) -> String {
-    let plain = serde_json::to_value(wish).unwrap_or_default();
+pub(super) fn digest_of(request: &CommandRequest) -> String {
+    let plain = serde_json::to_value(request).unwrap_or_default();
     canonical::hex(&canonical::digest(&plain))
 }
 
@@ -218,7 +218,7 @@ impl World for SimWorld {
         Box::pin(async { true })
     }
 
-    fn check_certificate(&self, _: &CertificateOffer) -> Result<CheckedCertificate, JobError> {
+    fn check_certificate(&self, _: &CertificateInput) -> Result<CheckedCertificate, JobError> {
         Err(JobError::failed("there are no certificates in the simulation"))
     }
 
@@ -230,7 +230,7 @@ impl World for SimWorld {
         Ok(None)
     }
 
-    fn worked_before(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
+    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
         Ok(None)
     }
 
@@ -238,31 +238,31 @@ impl World for SimWorld {
         Box::pin(async { Err(JobError::failed("the simulation verifies the history itself")) })
     }
 
-    fn command(&self, mut wish: CommandWish) -> BoxFuture<Result<CommandRecord, JobError>> {
-        wish.timeout_s += u64::from(self.upgraded);
+    fn command(&self, mut request: CommandRequest) -> BoxFuture<Result<CommandRecord, JobError>> {
+        request.timeout_s += u64::from(self.upgraded);
         let Some(live) = &self.live else {
             let error = JobError::failed("a job that is done in one entry cannot run commands");
             return Box::pin(async { Err(error) });
         };
-        if let Some(refusal) = live.refused.get(&wish.key) {
+        if let Some(refusal) = live.refused.get(&request.key) {
             let error = refusal.clone().into();
             return Box::pin(async { Err(error) });
         }
-        let (sequence, digest) = (live.job.sequence, digest_of(&wish));
-        let (command, node) = ((sequence, wish.key.as_str()), live.presence(&wish));
+        let (sequence, digest) = (live.job.sequence, digest_of(&request));
+        let (command, node) = ((sequence, request.key.as_str()), live.presence(&request));
         let wants = |wanted| {
             self.wanted.lock().unwrap_or_else(PoisonError::into_inner).push(wanted);
         };
-        match command::ask(&self.newest, command, &digest, live.given_up, node) {
-            Ask::Ended(record) => Box::pin(async { Ok(*record) }),
-            Ask::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
-            Ask::Await | Ask::AwaitNode => Box::pin(std::future::pending()),
-            Ask::GiveUpNode(key) => {
-                wants(Wanted::Absence(wish.key.clone(), key));
+        match command::next_action(&self.newest, command, &digest, live.given_up, node) {
+            CommandAction::Ended(record) => Box::pin(async { Ok(*record) }),
+            CommandAction::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
+            CommandAction::Await | CommandAction::AwaitNode => Box::pin(std::future::pending()),
+            CommandAction::GiveUpNode(key) => {
+                wants(Wanted::Absence(request.key.clone(), key));
                 Box::pin(std::future::pending())
             }
-            Ask::Intend => {
-                wants(Wanted::Intent(wish));
+            CommandAction::Intend => {
+                wants(Wanted::Intent(request));
                 Box::pin(std::future::pending())
             }
         }
@@ -272,7 +272,7 @@ impl World for SimWorld {
         Ok("0".repeat(64))
     }
 
-    fn newest(&self) -> Arc<State> {
+    fn latest_state(&self) -> Arc<State> {
         self.newest.clone()
     }
 
@@ -281,7 +281,7 @@ impl World for SimWorld {
     }
 
     /// The run stands still; the conductor runs it again from its start, later.
-    fn pause(&self, _milliseconds: u64) -> BoxFuture<()> {
+    fn sleep(&self, _milliseconds: u64) -> BoxFuture<()> {
         Box::pin(std::future::pending())
     }
 
@@ -289,11 +289,11 @@ impl World for SimWorld {
         self.live.as_ref().map_or(self.master.0, |live| live.job.record.scheduling.master)
     }
 
-    fn hand_over(&self, _to: &[u32]) -> BoxFuture<Result<(), JobError>> {
+    fn transfer_leadership(&self, _to: &[u32]) -> BoxFuture<Result<(), JobError>> {
         Box::pin(async { Err(JobError::failed("leadership is handed over by faults only")) })
     }
 
-    fn unasked(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         command::unasked(&self.newest, self.live.as_ref()?.job.sequence, asked)
     }
 
@@ -305,11 +305,11 @@ impl World for SimWorld {
         Box::pin(async { Err(JobError::failed("no job of the simulation records anything")) })
     }
 
-    fn part(&self, _part: Part) -> BoxFuture<Result<Arc<JobRecord>, JobError>> {
+    fn run_child(&self, _part: ChildJob) -> BoxFuture<Result<Arc<JobRecord>, JobError>> {
         Box::pin(async { Err(JobError::failed("the clients of the simulation ask for no parts")) })
     }
 
-    fn collect_debug(&self, _wish: DebugWish) -> BoxFuture<Result<DebugFound, JobError>> {
+    fn collect_debug(&self, _request: DebugRequest) -> BoxFuture<Result<DebugArchive, JobError>> {
         Box::pin(async { Err(JobError::failed("there is nothing to collect in the simulation")) })
     }
 

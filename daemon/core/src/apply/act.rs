@@ -1,11 +1,11 @@
 //! Acts on devices: the use of a permit, expiry, a lock taken on the way, the last acts.
 
-use super::Entry;
+use super::ApplyContext;
 use crate::act::{ADVICE_KEY, EXPIRED, KEPT_MAX, PastAct};
-use crate::effect::Answer;
+use crate::effect::ApplyResult;
 use crate::job::Job;
 use crate::proposal::{Acquire, Expire};
-use crate::state::{Denied, Rule, State};
+use crate::state::{AccessRule, Denied, State};
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
@@ -16,35 +16,40 @@ impl State {
     pub(super) fn begin_act(&mut self, sequence: u64) -> Result<(), Denied> {
         let job = self.jobs[&sequence].clone();
         let rule = self.may_go_on(&job)?;
-        if let Rule::Permit(id) = rule
+        if let AccessRule::Permit(id) = rule
             && job.needs.scope.as_ref().is_none_or(|scope| scope.paid.is_none())
         {
             self.permits.spend(id);
         }
-        self.running_job(sequence).expect("the job runs").record_mut().right = Some(rule.word());
+        self.running_job(sequence).expect("the job runs").record_mut().right =
+            Some(rule.to_record_text());
         Ok(())
     }
 
-    pub(super) fn apply_expire(&mut self, entry: &mut Entry, expire: &Expire) -> Answer {
+    pub(super) fn apply_expire(
+        &mut self,
+        entry: &mut ApplyContext,
+        expire: &Expire,
+    ) -> ApplyResult {
         let clock_us = self.clock_us;
-        let Some(job) = self.running_job(expire.job) else { return Answer::Done };
+        let Some(job) = self.running_job(expire.job) else { return ApplyResult::Done };
         let due = job
             .unsettled_requests()
             .find(|(_, command)| command.key == expire.key && command.expiry_us() <= clock_us);
         let Some((at, node)) = due.map(|(at, command)| (at, command.node)) else {
-            return Answer::Done;
+            return ApplyResult::Done;
         };
         job.commands[at].ended = true;
         let record = Arc::make_mut(&mut job.record_mut().commands[at]);
         record.result = EXPIRED.to_owned();
         record.evidence.get_or_insert_with(|| "its node did not say in time how it ended".into());
-        record.log = entry.behind(&record.log);
-        entry.command(job, &expire.key, node, EXPIRED);
+        record.log = entry.with_this_index(&record.log);
+        entry.emit_command(job, &expire.key, node, EXPIRED);
         entry.due();
-        Answer::Done
+        ApplyResult::Done
     }
 
-    pub(super) fn apply_acquire(&mut self, Acquire { job, lock }: &Acquire) -> Answer {
+    pub(super) fn apply_acquire(&mut self, Acquire { job, lock }: &Acquire) -> ApplyResult {
         let wanted = std::slice::from_ref(lock);
         if !self.locks_held.conflicts(wanted)
             && let Some(job) = self.running_job(*job)
@@ -53,7 +58,7 @@ impl State {
             job.record_mut().scheduling.locks = job.locks.iter().map(ToString::to_string).collect();
             self.locks_held.take(wanted);
         }
-        Answer::Done
+        ApplyResult::Done
     }
 
     /// Notes a job that has sent something among the last acts of its device.
@@ -90,10 +95,10 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::act::{self, Aim, Scope, Terms};
+    use crate::act::{self, ActTarget, DeviceScope, RequestPolicy};
     use crate::fixture::{self, apply, archived, command_ended};
     use crate::permit::Permit;
-    use crate::proposal::{Body, Finish, Intent, Needs, Plan, Schedule, Submission};
+    use crate::proposal::{Body, Finish, Intent, Plan, RequiredRights, Schedule, Submission};
 
     /// A State in which only a permit with so many uses allows acts.
     fn permitted(uses: u64) -> State {
@@ -105,9 +110,9 @@ mod tests {
     }
 
     fn begin(state: &mut State, device: &str, restarts: bool) -> u64 {
-        let aim = Some(Aim { device: device.into(), restarts, ..Aim::default() });
-        let scope = Some(Box::new(Scope { permits: vec![1], aim, paid: None }));
-        let needs = Arc::new(Needs { scope, ..Needs::default() });
+        let aim = Some(ActTarget { device: device.into(), restarts, ..ActTarget::default() });
+        let scope = Some(Box::new(DeviceScope { permits: vec![1], aim, paid: None }));
+        let needs = Arc::new(RequiredRights { scope, ..RequiredRights::default() });
         let call =
             Submission { needs, locks: [act::lock(device)].into(), ..fixture::submission(state) };
         apply(state, Body::Submit(Box::new(call)));
@@ -118,8 +123,8 @@ mod tests {
 
     fn is_sent(state: &mut State, job: u64, node: u32) -> bool {
         let Body::Intent(usual) = fixture::intent(node) else { unreachable!() };
-        let terms = Terms { expires: true, counts: true, restores: false };
-        matches!(apply(state, Body::Intent(Intent { job, terms, ..usual })).0, Answer::Done)
+        let terms = RequestPolicy { expires: true, counts: true, restores: false };
+        matches!(apply(state, Body::Intent(Intent { job, terms, ..usual })).0, ApplyResult::Done)
     }
 
     fn fail(state: &mut State, job: u64) {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
 /// A plan's writes, tried out on State but not yet kept.
-pub(crate) struct Tried {
+pub(crate) struct PendingWrites {
     pub config: Tree,
     pub credentials: OrdMap<Arc<str>, Credential>,
     pub changes: Vec<Change>,
@@ -28,7 +28,7 @@ pub(crate) struct Tried {
     pub accounts: AccountChanges,
 }
 
-impl Tried {
+impl PendingWrites {
     /// Whether there is a new revision in it.
     pub(crate) fn makes_revision(&self) -> bool {
         !self.changes.is_empty()
@@ -45,7 +45,7 @@ impl State {
     }
 
     /// Tries a plan's writes on the newest configuration, under the next revision.
-    pub(crate) fn try_writes(&self, writes: &[Write]) -> Result<Tried, Violation> {
+    pub(crate) fn try_writes(&self, writes: &[Write]) -> Result<PendingWrites, Violation> {
         let mut tried = self.untried(self.config.clone());
         let mut touched = BTreeSet::new();
         for write in writes {
@@ -61,8 +61,8 @@ impl State {
         self.judge(&mut self.untried(config.clone()), touched)
     }
 
-    fn untried(&self, config: Tree) -> Tried {
-        Tried {
+    fn untried(&self, config: Tree) -> PendingWrites {
+        PendingWrites {
             config,
             credentials: self.credentials.clone(),
             changes: Vec::new(),
@@ -75,7 +75,7 @@ impl State {
     }
 
     /// Notes what changed at the paths that were written, and checks it.
-    fn judge(&self, tried: &mut Tried, touched: BTreeSet<Path>) -> Result<(), Violation> {
+    fn judge(&self, tried: &mut PendingWrites, touched: BTreeSet<Path>) -> Result<(), Violation> {
         let mut covered: Option<Path> = None;
         for path in touched {
             if covered.as_ref().is_some_and(|above| above.covers(&path)) {
@@ -95,7 +95,7 @@ impl State {
         &self,
         write: &Write,
         revision: u64,
-        tried: &mut Tried,
+        tried: &mut PendingWrites,
         touched: &mut BTreeSet<Path>,
     ) -> Result<(), Violation> {
         let refused = |at: &str, why: String| Violation { at: at.to_owned(), why };
@@ -157,7 +157,12 @@ impl State {
         Ok(())
     }
 
-    fn use_join_token(&self, tried: &mut Tried, id: &str, key_hash: &str) -> Result<(), String> {
+    fn use_join_token(
+        &self,
+        tried: &mut PendingWrites,
+        id: &str,
+        key_hash: &str,
+    ) -> Result<(), String> {
         let fits = |token: &&mut JoinToken| {
             token.used_by.as_ref().is_none_or(|user| user == key_hash) && token.is_valid(self.now())
         };
@@ -167,7 +172,7 @@ impl State {
     }
 
     /// Keeps what was tried. Returns the revision, if there is a new one.
-    pub(crate) fn keep(&mut self, tried: &Tried) -> Option<u64> {
+    pub(crate) fn commit_writes(&mut self, tried: &PendingWrites) -> Option<u64> {
         for sequence in &tried.released {
             let doubt = self.doubts.remove(sequence).expect("it was there when it was tried");
             self.locks_held.release(&doubt.locks);
@@ -206,7 +211,7 @@ fn shows_at(config: &Tree, at: &Path) -> Path {
 }
 
 /// Drops what belongs to accounts that end, also where a rollback gives the name to another one.
-fn end_accounts(before: &Tree, tried: &mut Tried) {
+fn end_accounts(before: &Tree, tried: &mut PendingWrites) {
     let touches_users =
         |change: &Change| change.path.is_empty() || change.path.starts_with("users");
     if !tried.changes.iter().any(touches_users) {
@@ -225,7 +230,7 @@ fn end_accounts(before: &Tree, tried: &mut Tried) {
 
 /// A user who goes takes the password along, whichever job it was: one who comes back by a rollback
 /// has none.
-fn forget_removed_users(tried: &mut Tried) {
+fn forget_removed_users(tried: &mut PendingWrites) {
     let touches_users = |change: &Change| {
         change.op != ChangeOp::Add && (change.path.is_empty() || change.path.starts_with("users"))
     };
@@ -272,11 +277,11 @@ mod tests {
         state.clock_us = 7;
         let write = Write::JoinToken { id: "t".into(), token };
         let tried = state.try_writes(&[write]).unwrap();
-        assert!(state.keep(&tried).is_none(), "a token makes no revision");
+        assert!(state.commit_writes(&tried).is_none(), "a token makes no revision");
         assert_eq!(state.join_tokens["t"].expires_us, 107);
         let used = |key: &str| Write::JoinTokenUsed { id: "t".into(), key_hash: key.into() };
         let tried = state.try_writes(&[used("n12")]).unwrap();
-        state.keep(&tried);
+        state.commit_writes(&tried);
         assert!(state.try_writes(&[used("n12")]).is_ok(), "its answer may have been lost");
         assert!(state.try_writes(&[used("n13")]).is_err());
         let after_a_shutdown = State { wall: Time(state.wall.0 + 100), ..state.clone() };

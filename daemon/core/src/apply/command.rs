@@ -1,10 +1,10 @@
 //! Commands of running jobs: intent before, result after; late evidence; recorded inputs.
 
-use super::Entry;
+use super::ApplyContext;
 use super::finish::nodes_of;
-use crate::effect::Answer;
+use crate::effect::ApplyResult;
 use crate::job::{Command, Job};
-use crate::proposal::{CommandEnded, Intent, Recorded};
+use crate::proposal::{CommandEnded, Intent, RecordedValue};
 use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -23,14 +23,14 @@ impl State {
     }
 
     /// The answer to an intent that makes no new command.
-    fn admit_intent(&mut self, intent: &Intent) -> Option<Answer> {
+    fn admit_intent(&mut self, intent: &Intent) -> Option<ApplyResult> {
         let conflict = |text: &str| Some(refused(ErrorCode::Conflict, text));
         let Some(job) = self.jobs.get(&intent.job).filter(|_| self.running.contains(&intent.job))
         else {
             return conflict("the job does not run any more");
         };
         match job.command(&intent.key) {
-            Some(known) if known.digest == intent.digest => Some(Answer::Done),
+            Some(known) if known.digest == intent.digest => Some(ApplyResult::Done),
             Some(_) => conflict("the job's code changed: another command had this key"),
             None if intent.terms.restores => None,
             None if job.cancel.is_some() => conflict("the job was cancelled"),
@@ -43,7 +43,11 @@ impl State {
         }
     }
 
-    pub(super) fn apply_intent(&mut self, entry: &mut Entry, intent: &Intent) -> Answer {
+    pub(super) fn apply_intent(
+        &mut self,
+        entry: &mut ApplyContext,
+        intent: &Intent,
+    ) -> ApplyResult {
         if let Some(answer) = self.admit_intent(intent) {
             return answer;
         }
@@ -73,53 +77,53 @@ impl State {
             node: intent.node,
             result: result.to_owned(),
             evidence: (!is_member).then_some(evidence),
-            log: entry.behind(&[]),
+            log: entry.with_this_index(&[]),
             ..CommandRecord::default()
         }));
-        entry.command(job, &intent.key, intent.node, result);
+        entry.emit_command(job, &intent.key, intent.node, result);
         entry.due();
-        Answer::Done
+        ApplyResult::Done
     }
 
     pub(super) fn apply_command_ended(
         &mut self,
-        entry: &mut Entry,
+        entry: &mut ApplyContext,
         ended: &CommandEnded,
-    ) -> Answer {
+    ) -> ApplyResult {
         if self.doubts.contains_key(&ended.job) {
             return self.late_evidence(entry, ended);
         }
-        let Some(job) = self.running_job(ended.job) else { return Answer::Done };
+        let Some(job) = self.running_job(ended.job) else { return ApplyResult::Done };
         let Some(at) = job.commands.iter().position(|c| c.key == ended.key && !c.ended) else {
-            return Answer::Done;
+            return ApplyResult::Done;
         };
         job.commands[at].ended = true;
         let kept: usize = job.record.commands.iter().map(|c| c.output.len()).sum();
-        let log = entry.behind(&job.record.commands[at].log);
+        let log = entry.with_this_index(&job.record.commands[at].log);
         let mut record = CommandRecord { log, ..ended.record.clone() };
         if kept + record.output.len() > OUTPUT_BYTES_OF_JOB {
             record.output = "… (the job's room for output is used up)".to_owned();
             record.truncated = true;
         }
-        entry.command(job, &ended.key, record.node, &record.result);
+        entry.emit_command(job, &ended.key, record.node, &record.result);
         job.record_mut().commands[at] = Arc::new(record);
         entry.due();
-        Answer::Done
+        ApplyResult::Done
     }
 
     /// A command of a job in doubt ended after all: an addendum, and its locks go with the last.
     /// A report that it is still not known how the command ended says nothing new, so it leaves
     /// the doubt as it is and no record.
-    fn late_evidence(&mut self, entry: &mut Entry, ended: &CommandEnded) -> Answer {
+    fn late_evidence(&mut self, entry: &mut ApplyContext, ended: &CommandEnded) -> ApplyResult {
         if !ended.record.is_definite() {
-            return Answer::Done;
+            return ApplyResult::Done;
         }
         let mut doubt = self.doubts.get(&ended.job).cloned().expect("the caller looked");
         let known = |(key, node): &(String, u32)| *key == ended.key && *node == ended.record.node;
         // A node of the same id that joined since has no journal of it.
         let lost = doubt.gone.contains(&ended.record.node);
         if lost || !doubt.commands.iter().any(known) {
-            return Answer::Done;
+            return ApplyResult::Done;
         }
         doubt.commands.retain(|command| !known(command));
         let addendum = AddendumRecord {
@@ -139,20 +143,20 @@ impl State {
             self.doubts.insert(ended.job, doubt);
         }
         entry.due();
-        Answer::Done
+        ApplyResult::Done
     }
 
-    pub(super) fn apply_recorded(&mut self, recorded: &Recorded) -> Answer {
+    pub(super) fn apply_recorded(&mut self, recorded: &RecordedValue) -> ApplyResult {
         let Some(job) = self.running_job(recorded.job) else {
             return refused(ErrorCode::Conflict, "the job does not run any more");
         };
         job.recorded.entry(recorded.key.clone()).or_insert_with(|| recorded.value.clone());
-        Answer::Done
+        ApplyResult::Done
     }
 }
 
-fn refused(code: ErrorCode, text: &str) -> Answer {
-    Answer::Refused(RpcError::new(code, text))
+fn refused(code: ErrorCode, text: &str) -> ApplyResult {
+    ApplyResult::Refused(RpcError::new(code, text))
 }
 
 #[cfg(test)]
@@ -203,7 +207,7 @@ mod tests {
             let plan = Plan::ended(state.revision, Outcome::Cancelled, "run-n11: cancelled");
             let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };
             let (answer, _) = apply(&mut state, Body::Finish(Box::new(finish)));
-            let Answer::Job { record: Some(record), .. } = answer else { panic!("it ended") };
+            let ApplyResult::Job { record: Some(record), .. } = answer else { panic!("it ended") };
             record.outcome
         };
         assert_eq!(ends_as(true), Some(Outcome::Cancelled));
@@ -215,7 +219,7 @@ mod tests {
         let plan = Plan::ended(state.revision, outcome, "node 13: its job was cancelled");
         let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };
         let (answer, _) = apply(state, Body::Finish(Box::new(finish)));
-        let Answer::Job { record: Some(record), .. } = answer else { panic!("it ended") };
+        let ApplyResult::Job { record: Some(record), .. } = answer else { panic!("it ended") };
         (record.outcome, record.result.result_desc.clone().unwrap_or_default())
     }
 
@@ -255,17 +259,17 @@ mod tests {
     fn no_command_begins_after_its_job_s_deadline_or_end() {
         let mut state = runs_on(11, Vec::new());
         state.clock_us = state.jobs[&1].deadline_us;
-        assert_eq!(apply(&mut state, intent(11)).0, Answer::Done, "it has its intent already");
+        assert_eq!(apply(&mut state, intent(11)).0, ApplyResult::Done, "it has its intent already");
         let other = |state: &mut State| match intent(12) {
             Body::Intent(other) => apply(state, Body::Intent(Intent { node: 11, ..other })).0,
             _ => panic!("an intent"),
         };
-        let Answer::Refused(why) = other(&mut state) else { panic!("the deadline passed") };
+        let ApplyResult::Refused(why) = other(&mut state) else { panic!("the deadline passed") };
         assert!(why.message.contains("deadline"), "{why:?}");
         assert_eq!(state.jobs[&1].commands.len(), 1);
         ended(&mut state, "ok");
         finished(&mut state, Outcome::Failed);
-        assert!(matches!(other(&mut state), Answer::Refused(_)), "the job has ended");
+        assert!(matches!(other(&mut state), ApplyResult::Refused(_)), "the job has ended");
     }
 
     #[test]
@@ -274,13 +278,13 @@ mod tests {
         ended(&mut state, "ok");
         let set = crate::proposal::Write::Set { path: "app/a".into(), value: 1.into() };
         let tried = state.try_writes(&[set]).expect("it may be set");
-        state.keep(&tried);
+        state.commit_writes(&tried);
         let read = crate::proposal::Read { path: "app/a".into(), seen: None };
         let plan = Plan { reads: vec![read], error: None, ..Plan::ended(1, Outcome::Ok, "") };
         let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };
         assert_eq!(state.jobs[&1].record.scheduling.base_revision, 1);
         let stale = apply(&mut state, Body::Finish(Box::new(finish.clone()))).0;
-        assert_eq!(stale, Answer::Stale);
+        assert_eq!(stale, ApplyResult::Stale);
         assert_eq!(state.jobs[&1].record.scheduling.base_revision, 2);
         assert_eq!(state.bases.keys().copied().collect::<Vec<_>>(), [2], "the old one is let go");
         assert_eq!(state.bases[&2].1.hash(), state.config.hash());
@@ -336,7 +340,7 @@ mod tests {
         let mut state = runs_on(11, vec![Lock::write("services/web")]);
         ended(&mut state, "ok");
         let answer = apply(&mut state.clone(), finish(&["run-n11"])).0;
-        assert_eq!(answer, Answer::Stale, "the master did not know of the end");
+        assert_eq!(answer, ApplyResult::Stale, "the master did not know of the end");
         let mut other = state.clone();
         apply(&mut other, finish(&[]));
         assert!(other.jobs.is_empty() && other.doubts.is_empty(), "it rests on something else");
@@ -352,11 +356,15 @@ mod tests {
         let without = state.doubts[&1].clone();
         let from = without.record_from;
         assert!(from > 0, "its place in the history is known");
-        let held = crate::state::Doubt { locks: vec![Lock::write("a")], ..without.clone() };
+        let held = crate::state::InDoubtLocks { locks: vec![Lock::write("a")], ..without.clone() };
         state.doubts.insert(2, held);
         let cut = |floor_index: u64| {
             let floor_previous = [1; 32];
-            Body::Cut(crate::proposal::Cut { floor_index, floor_previous, ..Default::default() })
+            Body::Cut(crate::proposal::TruncateHistory {
+                floor_index,
+                floor_previous,
+                ..Default::default()
+            })
         };
         state.chain.index = from + 9;
         apply(&mut state, cut(from));

@@ -1,11 +1,11 @@
 //! What the history gets from [`level::RECORDED`] on: the second chain, events as records, the
 //! entries and the right of each job.
 
-use super::Entry;
-use crate::effect::{Effect, What};
+use super::ApplyContext;
+use crate::effect::{Effect, EventBody};
 use crate::job::Job;
 use crate::level;
-use crate::state::{Chain, Proof, State};
+use crate::state::{Chain, ProofChain, State};
 use crate::tree::Hash;
 use tiebeam_proto::proof;
 use tiebeam_proto::record::{EventRecord, FORMAT};
@@ -15,7 +15,7 @@ impl Chain {
     /// That begins behind the head which the first chain has then.
     fn prove(&mut self, previous: &Hash, canonical: &[u8]) {
         if self.proof.first == 0 {
-            self.proof = Proof { first: self.index, begin: *previous, head: *previous };
+            self.proof = ProofChain { first: self.index, begin: *previous, head: *previous };
         }
         self.proof.head = proof::link(&self.proof.head, &proof::digest(canonical));
     }
@@ -24,13 +24,13 @@ impl Chain {
     /// the ones behind it: then the next record begins a new second chain.
     pub(super) fn cut_proof(&mut self, floor: u64, before: Option<Hash>) {
         if self.proof.first > 0 && floor > self.proof.first {
-            let cut = before.map(|begin| Proof { first: floor, begin, ..self.proof });
+            let cut = before.map(|begin| ProofChain { first: floor, begin, ..self.proof });
             self.proof = cut.unwrap_or_default();
         }
     }
 }
 
-impl Entry {
+impl ApplyContext {
     /// Notes in a job's record that this entry holds its submission or its end.
     pub(super) fn note_in(&self, job: &mut Job) {
         if self.is_noted && job.record.log.last() != Some(&self.index) {
@@ -39,7 +39,7 @@ impl Entry {
     }
 
     /// The entries of a command with this one behind them.
-    pub(super) fn behind(&self, log: &[u64]) -> Vec<u64> {
+    pub(super) fn with_this_index(&self, log: &[u64]) -> Vec<u64> {
         log.iter().copied().chain(self.is_noted.then_some(self.index)).collect()
     }
 }
@@ -57,12 +57,12 @@ impl State {
     }
 
     /// The right that allowed a job, as its record shows it.
-    pub(super) fn right(&self, rule: crate::state::Rule<'_>) -> Option<String> {
-        self.records_all().then(|| rule.word())
+    pub(super) fn right(&self, rule: crate::state::AccessRule<'_>) -> Option<String> {
+        self.records_all().then(|| rule.to_record_text())
     }
 
     /// Archives what this entry told of nodes and of the cluster.
-    pub(super) fn archive_events(&mut self, entry: &mut Entry) {
+    pub(super) fn archive_events(&mut self, entry: &mut ApplyContext) {
         if !self.records_all() {
             return;
         }
@@ -78,22 +78,23 @@ impl State {
 }
 
 /// The record of what subscribers are told; jobs have records of their own.
-fn told(what: &What) -> Option<EventRecord> {
+fn told(what: &EventBody) -> Option<EventRecord> {
     match what {
-        What::Node { node, change, detail } => Some(EventRecord {
+        EventBody::Node { node, change, detail } => Some(EventRecord {
             event: change.to_string(),
             node: Some(*node),
             text: detail.as_ref().map(ToString::to_string),
             ..EventRecord::default()
         }),
-        What::Cluster { change, number } => Some(EventRecord {
+        EventBody::Cluster { change, number } => Some(EventRecord {
             event: change.to_string(),
             text: Some(number.to_string()),
             ..EventRecord::default()
         }),
-        What::Stage { .. } | What::Command { .. } | What::Config { .. } | What::Master { .. } => {
-            None
-        }
+        EventBody::Stage { .. }
+        | EventBody::Command { .. }
+        | EventBody::Config { .. }
+        | EventBody::Master { .. } => None,
     }
 }
 
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
     use crate::fixture::{self, submission};
     use crate::notice::Notice;
-    use crate::proposal::{Body, Cut, Submission};
+    use crate::proposal::{Body, Submission, TruncateHistory};
     use serde_json::{Value, json};
     use std::sync::Arc;
     use tiebeam_proto::record::Archived;
@@ -125,7 +126,7 @@ mod tests {
         let mut state = fixture::state();
         state.feature_level = level::RECORDED - 1;
         assert!(apply(&mut state, edit()).is_empty(), "it is an event only");
-        assert_eq!(state.chain.proof, Proof::default());
+        assert_eq!(state.chain.proof, ProofChain::default());
         state.feature_level = level::RECORDED;
         let (mut link, first) = (state.chain.head, state.chain.index + 1);
         for _ in 0..3 {
@@ -134,12 +135,12 @@ mod tests {
             assert_eq!((state.chain.proof.first, state.chain.proof.head), (first, link));
         }
         let cut = |floor_index, floor_proof| {
-            Body::Cut(Cut { floor_index, floor_proof, ..Cut::default() })
+            Body::Cut(TruncateHistory { floor_index, floor_proof, ..TruncateHistory::default() })
         };
         apply(&mut state, cut(first + 1, Some([7; 32])));
-        assert_eq!(state.chain.proof, Proof { first: first + 1, begin: [7; 32], head: link });
+        assert_eq!(state.chain.proof, ProofChain { first: first + 1, begin: [7; 32], head: link });
         apply(&mut state, cut(first + 2, None));
-        assert_eq!(state.chain.proof, Proof::default(), "the next record begins a new one");
+        assert_eq!(state.chain.proof, ProofChain::default(), "the next record begins a new one");
         apply(&mut state, edit());
         assert_eq!(state.chain.proof.first, first + 3);
     }

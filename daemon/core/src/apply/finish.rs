@@ -1,10 +1,10 @@
 //! The end of jobs: finish on the long path, the committed stamp for everyone.
 
-use super::Entry;
-use crate::effect::Answer;
+use super::ApplyContext;
+use crate::effect::ApplyResult;
 use crate::job::Job;
 use crate::proposal::{Committed, Finish, Plan};
-use crate::state::{Doubt, State};
+use crate::state::{InDoubtLocks, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -21,16 +21,20 @@ pub(super) fn nodes_of(commands: &[(String, u32)]) -> Vec<u32> {
 }
 
 impl State {
-    pub(super) fn apply_finish(&mut self, entry: &mut Entry, finish: &Finish) -> Answer {
+    pub(super) fn apply_finish(
+        &mut self,
+        entry: &mut ApplyContext,
+        finish: &Finish,
+    ) -> ApplyResult {
         if !self.running.contains(&finish.job) {
-            return Answer::Done;
+            return ApplyResult::Done;
         }
         if finish.plan.outcome == Outcome::Ok && !self.reads_hold(&finish.plan.reads) {
             self.move_base(finish.job);
-            return Answer::Stale;
+            return ApplyResult::Stale;
         }
         if self.doubt_is_settled(finish) {
-            return Answer::Stale;
+            return ApplyResult::Stale;
         }
         let (mut plan, tried) = match self.try_plan(&finish.plan) {
             Ok(tried) => (finish.plan.clone(), tried),
@@ -112,7 +116,7 @@ impl State {
             return;
         }
         self.locks_held.take(&locks);
-        let doubt = Doubt {
+        let doubt = InDoubtLocks {
             job: job.record.job.to_string(),
             locks,
             commands,
@@ -151,7 +155,11 @@ impl State {
             && job.record.commands.iter().all(|command| command.is_definite())
     }
 
-    pub(super) fn apply_committed(&mut self, entry: &mut Entry, committed: &Committed) -> Answer {
+    pub(super) fn apply_committed(
+        &mut self,
+        entry: &mut ApplyContext,
+        committed: &Committed,
+    ) -> ApplyResult {
         for sequence in &committed.jobs {
             if self.uncommitted.remove(sequence).is_none() {
                 continue;
@@ -175,6 +183,6 @@ impl State {
             let record = self.archive_job(entry, record);
             self.archive_full_tree(entry, &record, committed.time);
         }
-        Answer::Done
+        ApplyResult::Done
     }
 }

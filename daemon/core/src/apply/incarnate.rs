@@ -7,9 +7,9 @@
 //! the backup was made. A job record says what was done, and its change leads from the last
 //! revision before the gap to the first one after it, so that old revisions stay readable.
 
-use super::Entry;
+use super::ApplyContext;
 use crate::diff;
-use crate::effect::{Answer, Effect};
+use crate::effect::{ApplyResult, Effect};
 use crate::job::Job;
 use crate::member::RaftId;
 use crate::path::{Path, path};
@@ -106,7 +106,7 @@ impl State {
         job.record_mut().change = diff::between(&self.config, &config, &Path::root()).into();
         job.record_mut().result.result_revision = Some(revision);
         (self.config, self.revision) = (config, revision);
-        self.seat_alone(new, entry.index);
+        self.make_only_voter(new, entry.index);
         self.keep_full_tree(revision);
         let record = self.archive_job(&mut entry, job.record);
         self.archive_full_tree(&mut entry, &record, new.wall);
@@ -162,7 +162,7 @@ impl State {
 
     /// The members that are dropped take along what they know of their commands; a node that joins
     /// anew under such an id knows nothing. In another cluster's backup nobody knows anything.
-    fn lose_dropped(&mut self, entry: &mut Entry, new: &Incarnation) {
+    fn lose_dropped(&mut self, entry: &mut ApplyContext, new: &Incarnation) {
         let jobs = self.running.iter().filter_map(|job| self.jobs.get(job));
         let running = jobs.flat_map(|job| job.commands.iter().map(|command| command.node));
         let doubts =
@@ -177,7 +177,7 @@ impl State {
 
     /// Ends what cannot go on. A change that was made waits for nobody any more; and what ran on
     /// other machines is lost sight of, if this is another cluster's backup.
-    fn end_live_jobs(&mut self, entry: &mut Entry, new: &Incarnation) {
+    fn end_live_jobs(&mut self, entry: &mut ApplyContext, new: &Incarnation) {
         let time = new.wall;
         let jobs = self.uncommitted.iter().copied().collect();
         let applied = vec![new.node];
@@ -248,7 +248,7 @@ impl State {
 
     /// Gives the node the only seat. Every other member keeps its incarnation for ever, so that it
     /// never comes back under the raft id that it had.
-    fn seat_alone(&mut self, new: &Incarnation, index: u64) {
+    fn make_only_voter(&mut self, new: &Incarnation, index: u64) {
         let raft_id = self.next_raft_id(new.node);
         for (node, member) in &self.members {
             let last = self.incarnations.get(node).copied().unwrap_or_default();
@@ -287,7 +287,11 @@ impl State {
 impl State {
     /// An entry that no node could apply is passed over, and a record says so. It is made from the
     /// entry alone, so it is the same on all nodes.
-    pub(super) fn apply_skipped(&mut self, entry: &mut Entry, skipped: &Skipped) -> Answer {
+    pub(super) fn apply_skipped(
+        &mut self,
+        entry: &mut ApplyContext,
+        skipped: &Skipped,
+    ) -> ApplyResult {
         let Skipped { number, digest } = skipped;
         let fact = AuditRecord {
             audit: "entry_skipped".to_owned(),
@@ -299,7 +303,7 @@ impl State {
             ..AuditRecord::default()
         };
         self.archive(entry, &fact, None);
-        Answer::Done
+        ApplyResult::Done
     }
 }
 
@@ -439,8 +443,8 @@ mod tests {
         }
         let at = path(&["ssl", "certificate"]);
         state.config = state.config.set(&at, &json!("PEM"), 2).unwrap();
-        let wish = Incarnation { forget_secrets: true, ..new(Cause::Restored, 31) };
-        let records = read(&state.begin_incarnation(&wish).unwrap());
+        let request = Incarnation { forget_secrets: true, ..new(Cause::Restored, 31) };
+        let records = read(&state.begin_incarnation(&request).unwrap());
         assert_eq!((state.jobs.len(), state.doubts.len()), (0, 0));
         let outcomes: Vec<_> = records.iter().filter_map(|r| r["outcome"].as_str()).collect();
         assert_eq!(outcomes, ["ok", "cancelled", "indeterminate", "ok"]);

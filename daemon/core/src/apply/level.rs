@@ -3,14 +3,18 @@
 //! Both are announced by the master and decided here: an announcement that does not fit State any
 //! more changes nothing.
 
-use super::Entry;
-use crate::effect::{Answer, What};
-use crate::proposal::{KeyStep, Raise};
+use super::ApplyContext;
+use crate::effect::{ApplyResult, EventBody};
+use crate::proposal::{KeyStep, RaiseLevel};
 use crate::state::State;
 
 impl State {
     /// A level that not every member supports is not taken, whoever proposed it.
-    pub(super) fn apply_raise(&mut self, entry: &mut Entry, raise: &Raise) -> Answer {
+    pub(super) fn apply_raise(
+        &mut self,
+        entry: &mut ApplyContext,
+        raise: &RaiseLevel,
+    ) -> ApplyResult {
         if self.next_level().is_some_and(|possible| raise.level <= possible)
             && raise.level > self.feature_level
         {
@@ -18,20 +22,20 @@ impl State {
             let others = self.supported.iter().filter(|(_, level)| **level != raise.level);
             self.supported = others.map(|(raft_id, level)| (*raft_id, *level)).collect();
             let change = "feature_level".into();
-            entry.event(What::Cluster { change, number: u64::from(raise.level) });
+            entry.event(EventBody::Cluster { change, number: u64::from(raise.level) });
             entry.due();
         }
-        Answer::Done
+        ApplyResult::Done
     }
 
-    pub(super) fn apply_supports(&mut self, raft_id: u64, level: u32) -> Answer {
+    pub(super) fn apply_supports(&mut self, raft_id: u64, level: u32) -> ApplyResult {
         if self.member_of(raft_id).is_some() {
             self.supported.insert(raft_id, level);
         }
-        Answer::Done
+        ApplyResult::Done
     }
 
-    pub(super) fn apply_key(&mut self, entry: &mut Entry, step: &KeyStep) -> Answer {
+    pub(super) fn apply_key(&mut self, entry: &mut ApplyContext, step: &KeyStep) -> ApplyResult {
         let key = &mut self.shared_key;
         match step {
             KeyStep::Made { number, print } => {
@@ -46,12 +50,12 @@ impl State {
                 if *number == key.number && !key.used {
                     key.used = true;
                     let change = "cluster_key".into();
-                    entry.event(What::Cluster { change, number: u64::from(*number) });
+                    entry.event(EventBody::Cluster { change, number: u64::from(*number) });
                     entry.due();
                 }
             }
         }
-        Answer::Done
+        ApplyResult::Done
     }
 }
 
@@ -59,7 +63,7 @@ impl State {
 mod tests {
     use crate::fixture::{apply, state};
     use crate::member::{MemberChange, MemberStep};
-    use crate::proposal::{Body, KeyStep, Raise};
+    use crate::proposal::{Body, KeyStep, RaiseLevel};
     use crate::state::{Member, State};
 
     fn with_member(node: u32) -> (State, u64) {
@@ -76,7 +80,7 @@ mod tests {
         let (own, before) = (state.members[&11].raft_id, state.feature_level);
         let next = before + 1;
         let supports = |raft_id, level| Body::Member(MemberStep::Supports { raft_id, level });
-        let raise = |level| Body::Raise(Raise { level });
+        let raise = |level| Body::Raise(RaiseLevel { level });
         apply(&mut state, supports(own, next));
         assert_eq!((state.next_level(), state.supported_by(other)), (None, before));
         apply(&mut state, raise(next));

@@ -1,9 +1,9 @@
 //! Changes of membership: raft's entry and the proposal in its context, together or not at all.
 
-use super::Entry;
-use crate::effect::{Answer, Effect, What};
+use super::ApplyContext;
+use crate::effect::{ApplyResult, Effect, EventBody};
 use crate::job::Job;
-use crate::member::{MemberChange, MemberStep, Seat};
+use crate::member::{MemberChange, MemberRole, MemberStep};
 use crate::proposal::{Body, Proposal};
 use crate::state::State;
 use std::sync::Arc;
@@ -26,26 +26,26 @@ impl State {
         &mut self,
         index: u64,
         term: u64,
-        change: (u64, Seat),
+        change: (u64, MemberRole),
         proposal: Option<&Proposal>,
-    ) -> (Answer, Vec<Effect>, bool) {
+    ) -> (ApplyResult, Vec<Effect>, bool) {
         let fits = proposal.and_then(|proposal| wanted(&proposal.body)).cloned();
-        let fits = fits.filter(|wanted| wanted.seat() == change && self.can_change(wanted));
+        let fits = fits.filter(|wanted| wanted.role() == change && self.can_change(wanted));
         let (Some(proposal), Some(wanted)) = (proposal, fits) else {
             // The plan was made for other members: it is to be made again.
             let (_, effects) = self.apply(index, term, None);
             if let Some(Body::Finish(finish)) = proposal.map(|proposal| &proposal.body) {
                 self.move_base(finish.job);
             }
-            return (Answer::Stale, effects, false);
+            return (ApplyResult::Stale, effects, false);
         };
         let mut entry = self.begin(index, term, proposal.header);
         let answer = match &proposal.body {
-            Body::Member(_) => Answer::Done,
+            Body::Member(_) => ApplyResult::Done,
             body => self.apply_body(&mut entry, body),
         };
         let accepted = match &answer {
-            Answer::Job { record: Some(record), .. } => record.outcome == Some(Outcome::Ok),
+            ApplyResult::Job { record: Some(record), .. } => record.outcome == Some(Outcome::Ok),
             _ => matches!(proposal.body, Body::Member(_)),
         };
         if accepted {
@@ -53,8 +53,8 @@ impl State {
             if let MemberChange::Remove { node, .. } = wanted {
                 self.lose_commands(&mut entry, node);
             }
-            let (node, what) = wanted.told();
-            entry.event(What::of_node(node, what, None));
+            let (node, what) = wanted.describe();
+            entry.event(EventBody::of_node(node, what, None));
             entry.due();
         }
         self.archive_events(&mut entry);
@@ -65,7 +65,7 @@ impl State {
     /// A node that goes takes along what it knows of its commands: those that are open end without
     /// a known end, and doubts about it stay until somebody lets go of them. A doubt that only
     /// comes when the job ends counts, too: a later member of this id knows nothing.
-    pub(super) fn lose_commands(&mut self, entry: &mut Entry, node: u32) {
+    pub(super) fn lose_commands(&mut self, entry: &mut ApplyContext, node: u32) {
         let of_node = |job: &Job| job.commands.iter().any(|command| command.node == node);
         let jobs =
             self.running.iter().filter(|job| self.jobs.get(*job).is_some_and(|j| of_node(j)));
@@ -83,7 +83,7 @@ impl State {
                 section.result = "indeterminate".to_owned();
                 section.evidence = Some("its node was removed before its end was known".to_owned());
                 let key = job.commands[at].key.clone();
-                entry.command(job, &key, node, "indeterminate");
+                entry.emit_command(job, &key, node, "indeterminate");
             }
         }
         let doubts = self.doubts.iter().filter(|(_, doubt)| {
@@ -96,7 +96,11 @@ impl State {
         }
     }
 
-    pub(super) fn apply_member(&mut self, entry: &mut Entry, step: &MemberStep) -> Answer {
+    pub(super) fn apply_member(
+        &mut self,
+        entry: &mut ApplyContext,
+        step: &MemberStep,
+    ) -> ApplyResult {
         let (node, raft_id) = match step {
             MemberStep::Joined { node, raft_id } => (node, raft_id),
             MemberStep::Supports { raft_id, level } => {
@@ -104,7 +108,7 @@ impl State {
             }
             MemberStep::Seated { .. } => {
                 let text = "a change of membership needs an entry of raft's own";
-                return Answer::Refused(RpcError::new(ErrorCode::Internal, text));
+                return ApplyResult::Refused(RpcError::new(ErrorCode::Internal, text));
             }
         };
         let joining = |member: &crate::state::Member| member.raft_id == *raft_id && member.joining;
@@ -112,10 +116,10 @@ impl State {
             && let Some(member) = self.members.get_mut(node)
         {
             member.joining = false;
-            entry.event(What::of_node(*node, "joined", None));
+            entry.event(EventBody::of_node(*node, "joined", None));
             entry.due();
         }
-        Answer::Done
+        ApplyResult::Done
     }
 }
 
@@ -127,12 +131,12 @@ mod tests {
     use crate::proposal::{CommandEnded, Finish, Header, Plan, Schedule};
     use tiebeam_proto::time::Time;
 
-    fn step(state: &mut State, change: MemberChange) -> (Answer, bool) {
+    fn step(state: &mut State, change: MemberChange) -> (ApplyResult, bool) {
         let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
-        let seat = change.seat();
+        let role = change.role();
         let body = Body::Member(MemberStep::Seated { change });
         let proposal = Proposal { header, body };
-        let (answer, _, accepted) = state.apply_conf(state.applied + 1, 1, seat, Some(&proposal));
+        let (answer, _, accepted) = state.apply_conf(state.applied + 1, 1, role, Some(&proposal));
         (answer, accepted)
     }
 
@@ -144,7 +148,7 @@ mod tests {
         let add = MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
         assert!(step(&mut state, add.clone()).1);
         assert!(state.members[&12].joining && !state.members[&12].voter);
-        assert_eq!(step(&mut state, add), (Answer::Stale, false), "it is there already");
+        assert_eq!(step(&mut state, add), (ApplyResult::Stale, false), "it is there already");
         assert!(step(&mut state, MemberChange::Promote { node: 12, raft_id }).1);
         assert!(state.members[&12].voter && !state.members[&12].joining);
         assert!(step(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
@@ -162,7 +166,7 @@ mod tests {
         let raft_id = state.next_raft_id(12);
         let add = |raft_id| MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
         assert!(step(&mut state, add(raft_id)).1);
-        let doubt = crate::state::Doubt {
+        let doubt = crate::state::InDoubtLocks {
             job: "11.1".into(),
             locks: Vec::new(),
             commands: vec![("run-n12".into(), 12), ("run-n11".into(), 11)],
@@ -229,10 +233,11 @@ mod tests {
         let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
         let body = Body::Member(MemberStep::Seated { change });
         let proposal = Proposal { header, body };
-        let (_, _, accepted) = state.apply_conf(2, 1, (raft_id, Seat::Voter), Some(&proposal));
+        let (_, _, accepted) =
+            state.apply_conf(2, 1, (raft_id, MemberRole::Voter), Some(&proposal));
         assert!(!accepted);
         assert_eq!((state.applied, state.members.len()), (2, 1));
-        let (_, _, accepted) = state.apply_conf(3, 1, (raft_id, Seat::Learner), None);
+        let (_, _, accepted) = state.apply_conf(3, 1, (raft_id, MemberRole::Learner), None);
         assert!(!accepted);
     }
 }

@@ -4,8 +4,8 @@
 //! hard: what cannot be is a bug or damage, and a node that went on would diverge. One file per
 //! kind of entry.
 
-mod access;
 mod act;
+mod audit;
 mod change;
 mod command;
 mod evidence;
@@ -14,13 +14,13 @@ pub mod incarnate;
 mod level;
 mod member;
 mod notice;
+mod observation;
 mod queue;
-pub mod reads;
+pub mod read_retention;
 pub mod retention;
 mod run_once;
-mod told;
 
-use crate::effect::{Answer, Effect, Event, What};
+use crate::effect::{ApplyResult, Effect, Event, EventBody};
 use crate::job::Job;
 use crate::proposal::{Body, Header, Proposal};
 use crate::state::State;
@@ -31,7 +31,7 @@ use tiebeam_proto::record::{Archived, ChainLink, JobRecord};
 use tiebeam_proto::{Kind, Stage, canonical, time::Time};
 
 /// One entry being applied: its place, its header, and the effects so far.
-pub(crate) struct Entry {
+pub(crate) struct ApplyContext {
     pub index: u64,
     pub term: u64,
     pub header: Header,
@@ -41,15 +41,15 @@ pub(crate) struct Entry {
     events: u32,
 }
 
-impl Entry {
-    fn event(&mut self, what: What) {
+impl ApplyContext {
+    fn event(&mut self, what: EventBody) {
         self.effects.push(Effect::Event(Event { cursor: (self.index, self.events), what }));
         self.events += 1;
     }
 
     /// Tells that a job reached `stage` at `time`.
     pub(crate) fn stage(&mut self, record: &JobRecord, stage: Stage, time: Time) {
-        self.event(What::Stage {
+        self.event(EventBody::Stage {
             job: record.job.clone(),
             name: record.name.clone(),
             user: record.user.clone(),
@@ -60,8 +60,8 @@ impl Entry {
     }
 
     /// Tells that a command began or ended.
-    pub(crate) fn command(&mut self, job: &Job, key: &str, node: u32, result: &str) {
-        self.event(What::Command {
+    pub(crate) fn emit_command(&mut self, job: &Job, key: &str, node: u32, result: &str) {
+        self.event(EventBody::Command {
             job: job.record.job.clone(),
             user: job.record.user.clone(),
             command: Arc::from(key),
@@ -71,9 +71,13 @@ impl Entry {
     }
 
     /// Tells that there is a new revision.
-    pub(crate) fn revision(&mut self, revision: u64, record: &JobRecord) {
+    pub(crate) fn emit_revision(&mut self, revision: u64, record: &JobRecord) {
         self.effects.push(Effect::Revision(revision));
-        self.event(What::Config { revision, job: record.job.clone(), user: record.user.clone() });
+        self.event(EventBody::Config {
+            revision,
+            job: record.job.clone(),
+            user: record.user.clone(),
+        });
     }
 
     /// Asks the shell to look at what is due.
@@ -90,10 +94,10 @@ impl State {
         index: u64,
         term: u64,
         proposal: Option<&Proposal>,
-    ) -> (Answer, Vec<Effect>) {
+    ) -> (ApplyResult, Vec<Effect>) {
         let Some(proposal) = proposal else {
             self.step_to(index, term);
-            return (Answer::Done, vec![Effect::Due]);
+            return (ApplyResult::Done, vec![Effect::Due]);
         };
         let mut entry = self.begin(index, term, proposal.header);
         let answer = self.apply_body(&mut entry, &proposal.body);
@@ -110,15 +114,15 @@ impl State {
         self.term = term;
     }
 
-    fn begin(&mut self, index: u64, term: u64, header: Header) -> Entry {
+    fn begin(&mut self, index: u64, term: u64, header: Header) -> ApplyContext {
         self.step_to(index, term);
         self.clock_us = self.clock_us.saturating_add(header.elapsed_us);
         self.wall = header.wall;
         let is_noted = self.records_all();
-        Entry { index, term, header, is_noted, effects: Vec::new(), events: 0 }
+        ApplyContext { index, term, header, is_noted, effects: Vec::new(), events: 0 }
     }
 
-    fn apply_body(&mut self, entry: &mut Entry, body: &Body) -> Answer {
+    fn apply_body(&mut self, entry: &mut ApplyContext, body: &Body) -> ApplyResult {
         match body {
             Body::Submit(submission) => self.apply_submit(entry, submission),
             Body::RunOnce(run) => self.apply_run_once(entry, run),
@@ -138,18 +142,18 @@ impl State {
             Body::Raise(raise) => self.apply_raise(entry, raise),
             Body::Key(step) => self.apply_key(entry, step),
             Body::Notice(notice) => self.apply_notice(entry, notice),
-            Body::Told(told) => self.apply_told(entry, told),
+            Body::Told(told) => self.apply_observations(entry, told),
             Body::Expire(expire) => self.apply_expire(entry, expire),
             Body::Acquire(acquire) => self.apply_acquire(acquire),
             Body::Enqueue(enqueue) => self.apply_enqueue(entry, enqueue),
-            Body::Fed(fed) => self.apply_fed(fed),
+            Body::Fed(fed) => self.apply_feed_cursor(fed),
         }
     }
 
     /// Appends a record to the chain and hands it to the history.
     fn archive<T: Serialize>(
         &mut self,
-        entry: &mut Entry,
+        entry: &mut ApplyContext,
         record: &T,
         job: Option<Arc<JobRecord>>,
     ) {
@@ -169,7 +173,11 @@ impl State {
     }
 
     /// Archives a job that has reached its last stage. The job must have left `jobs` already.
-    fn archive_job(&mut self, entry: &mut Entry, mut record: Arc<JobRecord>) -> Arc<JobRecord> {
+    fn archive_job(
+        &mut self,
+        entry: &mut ApplyContext,
+        mut record: Arc<JobRecord>,
+    ) -> Arc<JobRecord> {
         assert!(record.outcome.is_some(), "only a job that ended is archived");
         // Commands have salts from feature level 3 on.
         if let Some(salt) = record.commands.iter().find_map(|command| command.salt.clone()) {

@@ -1,7 +1,7 @@
 //! What nodes tell of themselves becomes events, once for each change of it.
 
-use super::Entry;
-use crate::effect::{Answer, What};
+use super::ApplyContext;
+use crate::effect::{ApplyResult, EventBody};
 use crate::notice::{ClockNote, Notice};
 use crate::state::State;
 
@@ -9,10 +9,14 @@ use crate::state::State;
 const NAME_BYTES_MAX: usize = 64;
 
 impl State {
-    pub(super) fn apply_notice(&mut self, entry: &mut Entry, notice: &Notice) -> Answer {
+    pub(super) fn apply_notice(
+        &mut self,
+        entry: &mut ApplyContext,
+        notice: &Notice,
+    ) -> ApplyResult {
         let node = notice.node();
         if !self.members.contains_key(&node) {
-            return Answer::Done;
+            return ApplyResult::Done;
         }
         match notice {
             Notice::Clock { off_s, right, .. } => {
@@ -22,9 +26,9 @@ impl State {
                 match (before.suspect_s, off_s) {
                     (None, Some(off_s)) => {
                         let text = format!("its wall clock is off by {off_s} s");
-                        entry.event(What::of_node(node, "clock_suspect", Some(text)));
+                        entry.event(EventBody::of_node(node, "clock_suspect", Some(text)));
                     }
-                    (Some(_), None) => entry.event(What::of_node(node, "clock_trusted", None)),
+                    (Some(_), None) => entry.event(EventBody::of_node(node, "clock_trusted", None)),
                     _ => {}
                 }
             }
@@ -39,10 +43,10 @@ impl State {
                 if self.feature_level >= crate::level::ACCOUNTS && !paths.is_empty() {
                     text = format!("{text}; it differs at {}", paths.join(", "));
                 }
-                entry.event(What::of_node(node, "hand_edit", Some(text)));
+                entry.event(EventBody::of_node(node, "hand_edit", Some(text)));
             }
         }
-        Answer::Done
+        ApplyResult::Done
     }
 
     fn note_clock(&mut self, node: u32, note: ClockNote) {
@@ -96,7 +100,7 @@ mod tests {
         let accept = |node| [Write::ClockAccept { node, off_us: 90_000_000 }];
         assert!(state.try_writes(&accept(99)).is_err(), "that is no member");
         let tried = state.try_writes(&accept(11)).expect("nothing speaks against it");
-        assert_eq!(state.keep(&tried), None, "it is no configuration");
+        assert_eq!(state.commit_writes(&tried), None, "it is no configuration");
         let told_of = |state: &mut State, right| {
             told(state, Notice::Clock { node: 11, off_s: None, right });
             state.clocks.get(&11).and_then(|note| note.accepted_us)

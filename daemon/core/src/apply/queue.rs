@@ -1,10 +1,10 @@
 //! The long path's beginning: submit, schedule, cancel.
 
-use super::Entry;
-use crate::effect::Answer;
+use super::ApplyContext;
+use crate::deferred::Enqueue;
+use crate::effect::ApplyResult;
 use crate::job::Job;
 use crate::proposal::{Cancel, Schedule, Submission};
-use crate::start::Enqueue;
 use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -12,7 +12,11 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, Stage};
 
 impl State {
-    pub(super) fn apply_submit(&mut self, entry: &mut Entry, submission: &Submission) -> Answer {
+    pub(super) fn apply_submit(
+        &mut self,
+        entry: &mut ApplyContext,
+        submission: &Submission,
+    ) -> ApplyResult {
         if let Some(answer) = self.admit_again(submission) {
             return answer;
         }
@@ -34,18 +38,19 @@ impl State {
         } else {
             self.queue(entry, job, 0);
         }
-        Answer::Job { id, record: None }
+        ApplyResult::Job { id, record: None }
     }
 
     /// Why an act is declined, where any other job would wait.
     fn in_the_way(&self, job: &Job) -> Option<String> {
-        let aim = job.aim().filter(|_| !job.is_patient() && self.has_conflict(&job.locks))?;
+        let aim =
+            job.aim().filter(|_| !job.deadline_starts_at_run() && self.has_conflict(&job.locks))?;
         let has_firmware = self.feature_level >= crate::level::FIRMWARE;
         let neighbour = has_firmware.then(|| "a firmware update has its BMC".to_owned());
         Some(format!("{}: {}", aim.device, self.taken(&aim.device).or(neighbour)?))
     }
 
-    fn queue(&mut self, entry: &mut Entry, mut job: Job, late_us: u64) {
+    fn queue(&mut self, entry: &mut ApplyContext, mut job: Job, late_us: u64) {
         if let Some(start) = job.start {
             job.deadline_us = self.clock_us.saturating_add(start.within_us.saturating_sub(late_us));
         }
@@ -55,10 +60,14 @@ impl State {
         entry.due();
     }
 
-    pub(super) fn apply_enqueue(&mut self, entry: &mut Entry, enqueue: &Enqueue) -> Answer {
+    pub(super) fn apply_enqueue(
+        &mut self,
+        entry: &mut ApplyContext,
+        enqueue: &Enqueue,
+    ) -> ApplyResult {
         let (Enqueue { job, late_us }, time) = (*enqueue, entry.header.wall);
         if !self.deferred.contains(&job) {
-            return Answer::Done;
+            return ApplyResult::Done;
         }
         if self.jobs[&job].start.is_some_and(|start| late_us > start.within_us) {
             return self.end_late(entry, job, time);
@@ -73,17 +82,21 @@ impl State {
             return self.decline(entry, job, why, time);
         }
         self.queue(entry, job, late_us);
-        Answer::Done
+        ApplyResult::Done
     }
 
     /// Ends a job that has missed its time to start.
-    fn end_late(&mut self, entry: &mut Entry, job: u64, time: Time) -> Answer {
+    fn end_late(&mut self, entry: &mut ApplyContext, job: u64, time: Time) -> ApplyResult {
         self.apply_cancel(entry, &Cancel { job, user: String::new(), time, late: true })
     }
 
-    pub(super) fn apply_schedule(&mut self, entry: &mut Entry, schedule: &Schedule) -> Answer {
+    pub(super) fn apply_schedule(
+        &mut self,
+        entry: &mut ApplyContext,
+        schedule: &Schedule,
+    ) -> ApplyResult {
         if !self.waiting.contains(&schedule.job) || !self.may_start(schedule.job) {
-            return Answer::Done;
+            return ApplyResult::Done;
         }
         let job = &self.jobs[&schedule.job];
         if job.start.is_some() && job.deadline_us < self.clock_us {
@@ -111,7 +124,7 @@ impl State {
         self.running.insert(job.sequence);
         self.jobs.insert(job.sequence, Arc::new(job));
         entry.due();
-        Answer::Done
+        ApplyResult::Done
     }
 
     /// Takes a job out that waits for its locks or its time.
@@ -125,7 +138,11 @@ impl State {
         job
     }
 
-    pub(super) fn apply_cancel(&mut self, entry: &mut Entry, cancel: &Cancel) -> Answer {
+    pub(super) fn apply_cancel(
+        &mut self,
+        entry: &mut ApplyContext,
+        cancel: &Cancel,
+    ) -> ApplyResult {
         if self.waiting.contains(&cancel.job) || self.deferred.contains(&cancel.job) {
             let mut job = self.take_waiting(cancel.job);
             job.advance(Move::Refuse, cancel.time).expect("a waiting job can be refused");
@@ -143,16 +160,16 @@ impl State {
             entry.stage(&job.record, Stage::Finished, cancel.time);
             self.archive_job(entry, job.record);
             entry.due();
-            return Answer::Cancel(if cancel.late { "too_late" } else { "cancelled" });
+            return ApplyResult::Cancel(if cancel.late { "too_late" } else { "cancelled" });
         }
         // One that has begun meanwhile is stopped at its deadline by who runs it.
         if cancel.late || !self.running.contains(&cancel.job) {
-            return Answer::Cancel("too_late");
+            return ApplyResult::Cancel("too_late");
         }
         let job = self.jobs.get_mut(&cancel.job).expect("a running job is live");
         Arc::make_mut(job).cancel.get_or_insert_with(|| cancel.user.clone());
         entry.due();
-        Answer::Cancel("stopping")
+        ApplyResult::Cancel("stopping")
     }
 
     /// A plan of this running job was stale: the job leaves the configuration that it was scheduled
@@ -208,7 +225,7 @@ mod tests {
         assert_eq!(state.overdue(late_us), [last]);
         let late = Cancel { job: last, user: String::new(), time: Time(9), late: true };
         let (answer, effects) = apply(&mut state, Body::Cancel(late.clone()));
-        assert_eq!(answer, Answer::Cancel("too_late"), "nobody cancelled it");
+        assert_eq!(answer, ApplyResult::Cancel("too_late"), "nobody cancelled it");
         let record = archived(effects).remove(0);
         let record: JobRecord = serde_json::from_slice(&record.canonical).unwrap();
         assert_eq!(record.outcome, Some(Outcome::Timeout), "{record:?}");

@@ -5,11 +5,11 @@
 //! the revision, so whoever finds that record finds the tree at the next index, without an index of
 //! its own. Until then State holds the tree like the base of a live job.
 
-use super::Entry;
-use crate::effect::Answer;
-use crate::proposal::Cut;
+use super::ApplyContext;
+use crate::effect::ApplyResult;
+use crate::proposal::TruncateHistory;
 use crate::state::State;
-use crate::tree::Shown;
+use crate::tree::RedactedNode;
 use tiebeam_proto::chain;
 use tiebeam_proto::record::{FORMAT, FullTree, JobRecord, TreeRecord};
 use tiebeam_proto::time::Time;
@@ -25,7 +25,7 @@ fn has_full_tree(revision: u64) -> bool {
 impl State {
     /// Raises the floor. The entry carries the hash before it: where a chain that is verified
     /// from its floor begins is the same on all nodes, and State cannot compute it.
-    pub(super) fn apply_cut(&mut self, cut: &Cut) -> Answer {
+    pub(super) fn apply_cut(&mut self, cut: &TruncateHistory) -> ApplyResult {
         if cut.floor_index > self.chain.floor_index && cut.floor_index <= self.chain.index {
             self.chain.floor_index = cut.floor_index;
             self.chain.floor_previous = cut.floor_previous;
@@ -33,7 +33,7 @@ impl State {
             self.forget_doubts();
         }
         self.prune_reads(cut.reads_below);
-        Answer::Done
+        ApplyResult::Done
     }
 
     /// Holds the newest configuration until its job is archived, if it is to have a full tree.
@@ -44,13 +44,18 @@ impl State {
     }
 
     /// Archives the configuration that this job, just archived, made, if it is to have a full tree.
-    pub(super) fn archive_full_tree(&mut self, entry: &mut Entry, job: &JobRecord, time: Time) {
+    pub(super) fn archive_full_tree(
+        &mut self,
+        entry: &mut ApplyContext,
+        job: &JobRecord,
+        time: Time,
+    ) {
         let revision = job.result.result_revision.filter(|revision| has_full_tree(*revision));
         let Some(revision) = revision else { return };
         let (_, tree) = self.bases.get(&revision).expect("it is held since it was made");
         let tree = tree.clone();
         let root = chain::to_text(&tree.hash());
-        let tree = FullTree { revision, root, config: Shown(tree.root()) };
+        let tree = FullTree { revision, root, config: RedactedNode(tree.root()) };
         self.archive(entry, &TreeRecord { format: FORMAT, tree, time }, None);
         self.release_base(revision);
     }
@@ -119,7 +124,11 @@ mod tests {
         apply(&mut state, made);
         let records = apply(&mut state, committed(vec![1]));
         let cut = |floor_index, nth: u8| {
-            Body::Cut(Cut { floor_index, floor_previous: [nth; 32], ..Cut::default() })
+            Body::Cut(TruncateHistory {
+                floor_index,
+                floor_previous: [nth; 32],
+                ..TruncateHistory::default()
+            })
         };
         for (floor, nth, kept) in [(2, 1, (0, [0; 32])), (1, 2, (1, [2; 32])), (1, 3, (1, [2; 32]))]
         {
@@ -129,13 +138,16 @@ mod tests {
         }
         assert_eq!(records.len(), 1);
         let old = Proposal::decode(&older_cut()).unwrap();
-        assert_eq!(old.body, Body::Cut(Cut { floor_index: 9, ..Cut::default() }));
+        assert_eq!(
+            old.body,
+            Body::Cut(TruncateHistory { floor_index: 9, ..TruncateHistory::default() })
+        );
     }
 
     /// An entry of before the hash was in it.
     fn older_cut() -> Vec<u8> {
         let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
-        let body = Body::Cut(Cut { floor_index: 9, ..Cut::default() });
+        let body = Body::Cut(TruncateHistory { floor_index: 9, ..TruncateHistory::default() });
         let mut bytes = Proposal { header, body }.encode();
         let json = bytes.iter().position(|byte| *byte == b'{').unwrap();
         bytes.truncate(json);

@@ -1,11 +1,11 @@
 //! A job that is done in one entry: done, queued, declined or stale.
 
-use super::Entry;
-use super::change::Tried;
-use crate::effect::Answer;
+use super::ApplyContext;
+use super::change::PendingWrites;
+use crate::effect::ApplyResult;
 use crate::job::{DERIVED_US, Job, job_id};
 use crate::proposal::{Plan, RunOnce, Submission};
-use crate::requests::Lookup;
+use crate::request_ids::Lookup;
 use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -13,7 +13,11 @@ use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage, limits, time::Time};
 
 impl State {
-    pub(super) fn apply_run_once(&mut self, entry: &mut Entry, run: &RunOnce) -> Answer {
+    pub(super) fn apply_run_once(
+        &mut self,
+        entry: &mut ApplyContext,
+        run: &RunOnce,
+    ) -> ApplyResult {
         let submission = &run.submission;
         if let Some(answer) = self.admit_again(submission) {
             return answer;
@@ -22,12 +26,12 @@ impl State {
             // Without its parameters it could never be run from the queue: the master, who still
             // has them, submits it.
             if submission.inputs.is_none() {
-                return Answer::Stale;
+                return ApplyResult::Stale;
             }
             return self.apply_submit(entry, submission);
         }
         if !self.reads_hold(&run.plan.reads) {
-            return Answer::Stale;
+            return ApplyResult::Stale;
         }
         let mut job = self.new_job(submission);
         entry.note_in(&mut job);
@@ -54,7 +58,7 @@ impl State {
     }
 
     /// What a plan's writes come to; a plan that ended without success has none.
-    pub(super) fn try_plan(&self, plan: &Plan) -> Result<Option<Tried>, String> {
+    pub(super) fn try_plan(&self, plan: &Plan) -> Result<Option<PendingWrites>, String> {
         if plan.outcome != Outcome::Ok || plan.writes.is_empty() {
             return Ok(None);
         }
@@ -62,20 +66,20 @@ impl State {
     }
 
     /// The answer for a call that must not make a job: made before, or no room.
-    pub(super) fn admit_again(&self, submission: &Submission) -> Option<Answer> {
+    pub(super) fn admit_again(&self, submission: &Submission) -> Option<ApplyResult> {
         if let Some(key) = &submission.request_key {
             match self.requests.look_up(&submission.user, key) {
                 Lookup::New if self.requests.is_expired(&key.key, self.clock_us, self.wall) => {
-                    return Some(Answer::Refused(request_expired(&key.key)));
+                    return Some(ApplyResult::Refused(request_expired(&key.key)));
                 }
                 Lookup::New => {}
-                Lookup::Same(id) => return Some(Answer::Existing { id }),
-                Lookup::Other => return Some(Answer::Refused(request_used(&key.key))),
+                Lookup::Same(id) => return Some(ApplyResult::Existing { id }),
+                Lookup::Other => return Some(ApplyResult::Refused(request_used(&key.key))),
             }
         }
         (self.jobs.len() >= limits::LIVE_JOBS_MAX).then(|| {
             let text = format!("there are {} live jobs already", self.jobs.len());
-            Answer::Refused(RpcError::new(ErrorCode::TooBusy, text))
+            ApplyResult::Refused(RpcError::new(ErrorCode::TooBusy, text))
         })
     }
 
@@ -93,7 +97,7 @@ impl State {
 
     /// Rights for the truth (the quick check was at submission): which one allows it.
     pub(super) fn may_submit(&self, submission: &Submission) -> Result<Option<String>, String> {
-        let rule = self.may(&submission.user, &submission.needs);
+        let rule = self.authorize(&submission.user, &submission.needs);
         let rule = rule.map_err(|denied| denied.to_string())?;
         let seen = submission.credential_revision;
         if self.credential_revision(&submission.user) != Some(seen) {
@@ -105,11 +109,11 @@ impl State {
     /// Ends a job that the scheduler or apply refuses.
     pub(super) fn decline(
         &mut self,
-        entry: &mut Entry,
+        entry: &mut ApplyContext,
         mut job: Job,
         why: String,
         time: Time,
-    ) -> Answer {
+    ) -> ApplyResult {
         let id = job.record.job.to_string();
         job.record_mut().stages.scheduled.get_or_insert(time);
         job.advance(Move::Refuse, time).expect("a job that did not begin can be refused");
@@ -117,19 +121,19 @@ impl State {
         entry.note_in(&mut job);
         entry.stage(&job.record, Stage::Finished, time);
         let record = self.archive_job(entry, job.record);
-        Answer::Job { id, record: Some(record) }
+        ApplyResult::Job { id, record: Some(record) }
     }
 
     /// Ends a job with what its plan decided, and makes its revision.
     pub(super) fn end_job(
         &mut self,
-        entry: &mut Entry,
+        entry: &mut ApplyContext,
         mut job: Job,
         plan: &Plan,
-        tried: Option<Tried>,
+        tried: Option<PendingWrites>,
         time: Time,
-    ) -> Answer {
-        let revision = tried.as_ref().and_then(|tried| self.keep(tried));
+    ) -> ApplyResult {
+        let revision = tried.as_ref().and_then(|tried| self.commit_writes(tried));
         job.end(plan.outcome, plan.error.clone());
         entry.note_in(&mut job);
         let result = &mut job.record_mut().result;
@@ -146,19 +150,19 @@ impl State {
         let id = job.record.job.to_string();
         let Some(revision) = revision else {
             let record = self.archive_job(entry, job.record);
-            return Answer::Job { id, record: Some(record) };
+            return ApplyResult::Job { id, record: Some(record) };
         };
         job.record_mut().change = tried.map(|tried| tried.changes.into()).unwrap_or_default();
         let section = config_change(&job, time);
         job.record_mut().commands.push(Arc::new(section));
         self.keep_full_tree(revision);
         job.change_index = Some(entry.index);
-        entry.revision(revision, &job.record);
+        entry.emit_revision(revision, &job.record);
         let record = job.record.clone();
         self.uncommitted.insert(job.sequence);
         self.jobs.insert(job.sequence, Arc::new(job));
         entry.due();
-        Answer::Job { id, record: Some(record) }
+        ApplyResult::Job { id, record: Some(record) }
     }
 }
 
@@ -210,13 +214,13 @@ mod tests {
     fn a_plan_that_finds_its_lock_taken_is_queued_only_with_its_parameters() {
         let mut state = state();
         let first = with_lock(&state, Some("sealed"));
-        assert!(matches!(apply(&mut state, Body::Submit(first.into())).0, Answer::Job { .. }));
+        assert!(matches!(apply(&mut state, Body::Submit(first.into())).0, ApplyResult::Job { .. }));
         for (inputs, jobs) in [(None, 1), (Some("sealed"), 2)] {
             let plan = Plan { error: None, ..Plan::ended(1, Outcome::Ok, "") };
             let submission = with_lock(&state, inputs);
             let run = RunOnce { submission, plan, times: Stages::default() };
             let answer = apply(&mut state, Body::RunOnce(Box::new(run))).0;
-            assert_eq!((answer == Answer::Stale, state.jobs.len()), (inputs.is_none(), jobs));
+            assert_eq!((answer == ApplyResult::Stale, state.jobs.len()), (inputs.is_none(), jobs));
         }
         assert!(state.jobs.values().all(|job| job.inputs.is_some()), "each can be run");
     }

@@ -2,8 +2,8 @@
 
 use super::image::is_matched;
 use super::inventory::Item;
-use crate::entry::Identity;
-use crate::order::System;
+use crate::entry::MachineIdentity;
+use crate::probe_protocol::System;
 use serde::Deserialize;
 
 /// Lists of patterns. `daemon/docs/firmware.md` has the rules.
@@ -46,7 +46,7 @@ impl Fits {
     }
 
     /// The rule by which the image is not for this item of this machine.
-    pub fn misfit(&self, system: &System, item: &Item) -> Option<Misfit> {
+    pub fn mismatch(&self, system: &System, item: &Item) -> Option<Misfit> {
         match self.by_id(item) {
             Some(true) if self.targets.is_empty() || item.is_named_by(&self.targets) => {
                 let needs_model = system.models_share_ids || !self.systems.is_empty();
@@ -72,7 +72,7 @@ impl Fits {
         by_id.max(pci.map(|pci| is_matched(&self.pci, pci)))
     }
 
-    fn by_name(&self, is: &Identity) -> Option<Misfit> {
+    fn by_name(&self, is: &MachineIdentity) -> Option<Misfit> {
         if lacks(&self.makers, is.maker.as_ref()) {
             return Some(Misfit::Maker);
         }
@@ -96,8 +96,8 @@ impl Fits {
     }
 
     /// A misfit in words.
-    pub fn explain(&self, misfit: Misfit, is: &Identity, item: &Item) -> String {
-        let (rule, wanted, found) = match misfit {
+    pub fn explain(&self, mismatch: Misfit, is: &MachineIdentity, item: &Item) -> String {
+        let (rule, wanted, found) = match mismatch {
             Misfit::Target => ("target", &self.targets, Some(&item.target)),
             Misfit::Maker => ("maker", &self.makers, is.maker.as_ref()),
             Misfit::Id => ("software id", &self.ids, item.ids().next()),
@@ -144,7 +144,7 @@ mod tests {
         let bios = json!({"target": "BIOS", "software_id": "159"});
         let port = json!({"target": "NIC", "software_id": "0", "pci": "15B3:A2D6:15B3:0128"});
         let rom = json!({"target": "ROM", "other_ids": ["g1"], "class": "rom"});
-        for (fits, system, item, misfit) in [
+        for (fits, system, item, mismatch) in [
             (json!({"ids": ["159"]}), &r750, &bios, None),
             (json!({"ids": ["159"], "models": ["* R640"]}), &r750, &bios, Some(Misfit::Model)),
             (json!({"ids": ["159"], "models": ["* R640"]}), &blade, &bios, None),
@@ -177,8 +177,8 @@ mod tests {
         ] {
             let read: Fits = from_value(fits.clone()).unwrap();
             let found = read
-                .misfit(&from_value(system.clone()).unwrap(), &from_value(item.clone()).unwrap());
-            assert_eq!(found, misfit, "{fits}");
+                .mismatch(&from_value(system.clone()).unwrap(), &from_value(item.clone()).unwrap());
+            assert_eq!(found, mismatch, "{fits}");
         }
     }
 }

@@ -97,7 +97,7 @@ fn payload(all: &Value, device: &Value) -> Result<Payload, String> {
     };
     let oldest =
         [device, all].into_iter().find_map(|one| get(one, "MinimumActiveVersion").as_str());
-    let oldest = oldest.filter(|version| super::version::Order::of(version).is_some());
+    let oldest = oldest.filter(|version| super::version::VersionKey::of(version).is_some());
     let wait_s =
         images.iter().filter_map(|image| get(image, "DelayAfterInstallSec").as_u64()).max();
     let class = get(all, "DeviceClass").as_str().filter(|class| !class.is_empty());

@@ -1,7 +1,7 @@
 //! One firmware file and what it fits. `daemon/docs/firmware.md` has the table of fields.
 
 use super::fits::Fits;
-use super::version::Order;
+use super::version::VersionKey;
 use crate::entry::read_fields;
 use crate::registry::entries;
 use crate::select;
@@ -31,9 +31,9 @@ pub struct Image {
     compare: Comparison,
     pub component: Component,
     pub evacuate: Option<bool>,
-    pub file: File,
+    pub file: ImageFile,
     pub fits: Fits,
-    pub needs: Needs,
+    pub needs: ImageRequirements,
     order: Option<String>,
     released: Option<String>,
     pub restart: Option<Restart>,
@@ -102,7 +102,7 @@ pub enum Restart {
 
 /// The bytes of an image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct File {
+pub struct ImageFile {
     /// As the maker calls the file. Some BMCs go by its ending.
     pub name: String,
     /// The size.
@@ -111,7 +111,7 @@ pub struct File {
     pub sha256: String,
 }
 
-impl File {
+impl ImageFile {
     /// The name as it can stand in a URL or a header.
     pub fn plain_name(&self) -> String {
         self.name.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_")
@@ -121,7 +121,7 @@ impl File {
 /// What a machine must be like.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Needs {
+pub struct ImageRequirements {
     /// The power states that allow the update; empty for any.
     pub power: Vec<String>,
     /// The oldest version from which one step leads to the image.
@@ -151,7 +151,8 @@ impl Image {
         }
         let image: Image = read_fields(fields)?;
         let needs = &image.needs;
-        let is_ordered = |text: &Option<String>| text.iter().all(|text| Order::of(text).is_some());
+        let is_ordered =
+            |text: &Option<String>| text.iter().all(|text| VersionKey::of(text).is_some());
         let rules = [
             (!image.version.trim_matches([' ', '*']).is_empty(), "version", "it is missing"),
             (image.fits.is_specific(), "fits", "give `ids`, or `targets` and `models`"),
@@ -172,7 +173,7 @@ impl Image {
     pub fn is_run_by(&self, text: &str) -> bool {
         let (version, text) = (self.version.trim(), text.trim());
         if self.compare == Comparison::Number
-            && let Some((own, theirs)) = Order::of(version).zip(Order::of(text))
+            && let Some((own, theirs)) = VersionKey::of(version).zip(VersionKey::of(text))
         {
             return own == theirs;
         }
@@ -180,8 +181,8 @@ impl Image {
     }
 
     /// What images are compared by.
-    pub fn order(&self) -> Option<Order> {
-        Order::of(self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')))
+    pub fn order(&self) -> Option<VersionKey> {
+        VersionKey::of(self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')))
     }
 
     /// When the maker released the image. This orders versions that are no dotted numbers.

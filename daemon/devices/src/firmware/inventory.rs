@@ -94,7 +94,7 @@ impl Inventory {
     }
 
     /// Why the BMC is not at rest.
-    pub fn unrest(&self) -> Option<String> {
+    pub fn busy_reason(&self) -> Option<String> {
         let open = self.tasks.iter().find(|task| task.is_open())?;
         Some(format!("its BMC has the task {} open ({})", open.path, open.said))
     }
@@ -103,7 +103,7 @@ impl Inventory {
     pub fn blocking_task(&self) -> Option<String> {
         let way_out =
             if self.can_clear_queue { "; firmware_queue_clear deletes a stuck one" } else { "" };
-        self.unrest().map(|why| format!("{why}{way_out}"))
+        self.busy_reason().map(|why| format!("{why}{way_out}"))
     }
 }
 

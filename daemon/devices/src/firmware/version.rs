@@ -2,7 +2,7 @@
 
 /// A dotted number and its build.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Order {
+pub struct VersionKey {
     /// Without zeros at the end, so that 20 equals 20.0.0.
     numbers: Vec<u64>,
     build: Option<u64>,
@@ -24,16 +24,16 @@ fn number_after(text: &str, mark: char) -> Option<(u64, &str)> {
     Some((digits.parse().ok()?, rest))
 }
 
-impl Order {
+impl VersionKey {
     /// The order of a text that is a dotted number and nothing else. `9.1.0 Build 27` says more.
-    pub fn of_number(text: &str) -> Option<Order> {
+    pub fn of_number(text: &str) -> Option<VersionKey> {
         let digits = text.trim().trim_start_matches(['v', 'V']);
         let is_bare = digits.chars().all(|c| c.is_ascii_digit() || ".-".contains(c));
-        Order::of(text).filter(|_| is_bare && digits.matches('-').count() <= 1)
+        VersionKey::of(text).filter(|_| is_bare && digits.matches('-').count() <= 1)
     }
 
     /// The first dotted number of a text. A number without a dot counts only as the whole text.
-    pub fn of(text: &str) -> Option<Order> {
+    pub fn of(text: &str) -> Option<VersionKey> {
         let text = text.trim();
         let gaps = text.match_indices(|c: char| !c.is_alphanumeric());
         let mut starts = [0].into_iter().chain(gaps.map(|(at, gap)| at + gap.len()));
@@ -48,7 +48,7 @@ impl Order {
                 return None;
             }
             while numbers.pop_if(|last| *last == 0).is_some() {}
-            Some(Order { numbers, build: number_after(rest, '-').map(|(build, _)| build) })
+            Some(VersionKey { numbers, build: number_after(rest, '-').map(|(build, _)| build) })
         })
     }
 }
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn a_build_comes_after_none_and_before_the_next_number() {
         let rising = ["3.9", "20", "20.03.0-11", "20.3.4", "20.3.4-3", "20.3.4-24", "20.3.5"];
-        let orders = rising.map(|text| Order::of(text).unwrap());
+        let orders = rising.map(|text| VersionKey::of(text).unwrap());
         assert!(orders.is_sorted_by(|a, b| a < b), "{orders:?}");
     }
 
@@ -75,10 +75,10 @@ mod tests {
             ("ex425.bios–1.6.3", vec![1, 6, 3], None),
             (" 20 ", vec![20], None),
         ] {
-            assert_eq!(Order::of(text), Some(Order { numbers, build }), "{text}");
+            assert_eq!(VersionKey::of(text), Some(VersionKey { numbers, build }), "{text}");
         }
         for text in ["C27", "0x0D", "4.0a", "ff", "", "99999999999999999999.1"] {
-            assert_eq!(Order::of(text), None, "{text}");
+            assert_eq!(VersionKey::of(text), None, "{text}");
         }
     }
 }

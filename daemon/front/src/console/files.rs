@@ -1,6 +1,6 @@
 //! The console's files, as they stand in the folder `console` of this crate.
 
-use crate::answer::{self, Answer};
+use crate::response::{self, HttpResponse};
 use http::StatusCode;
 use std::path::Path;
 
@@ -21,10 +21,10 @@ static FILES: &[(&str, &str)] = embedded! {
 };
 
 /// A file. Every other path is a view, which the one page finds by its address.
-pub async fn answer(path: &str) -> Answer {
+pub async fn answer(path: &str) -> HttpResponse {
     let wanted = path.strip_prefix("/console/files/").unwrap_or("index.html");
     let Some((name, text)) = FILES.iter().find(|(name, _)| *name == wanted) else {
-        return answer::text(StatusCode::NOT_FOUND, "the console has no such file");
+        return response::text(StatusCode::NOT_FOUND, "the console has no such file");
     };
     let kind = match name.rsplit('.').next() {
         Some("js") => "text/javascript; charset=utf-8",
@@ -37,7 +37,7 @@ pub async fn answer(path: &str) -> Answer {
         None => Ok(text.as_bytes().to_vec()),
     };
     match read {
-        Ok(bytes) => answer::with_body(StatusCode::OK, kind, bytes),
-        Err(error) => answer::text(StatusCode::NOT_FOUND, format!("{name}: {error}")),
+        Ok(bytes) => response::with_body(StatusCode::OK, kind, bytes),
+        Err(error) => response::text(StatusCode::NOT_FOUND, format!("{name}: {error}")),
     }
 }

@@ -8,9 +8,9 @@ mod session;
 pub use files::FOLDER_VARIABLE;
 pub(crate) use session::claim;
 
-use super::answer::{self, Answer};
 use super::connection::Connection;
 use super::http::refused;
+use super::response::{self, HttpResponse};
 use http::header::{ACCEPT, CONTENT_DISPOSITION, HeaderValue};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -38,7 +38,7 @@ pub(crate) fn methods(path: &str) -> Option<&'static str> {
 }
 
 /// Whether a browser asks for the root of the host.
-pub(crate) fn is_at_door(parts: &Parts) -> bool {
+pub(crate) fn is_browser_at_root(parts: &Parts) -> bool {
     let accepted = || parts.headers.get(ACCEPT).and_then(|all| all.to_str().ok());
     parts.method == Method::GET
         && parts.uri.path() == "/"
@@ -50,10 +50,10 @@ pub(crate) async fn answer(
     connection: &Connection,
     mut parts: Parts,
     mut body: Incoming,
-) -> Answer {
+) -> HttpResponse {
     let mut answer = match (parts.uri.path(), parts.uri.path().strip_prefix(SAVE)) {
         (SESSION, _) => session::answer(connection, &mut parts, &mut body).await,
-        ("/console", _) => answer::redirect(ROOT),
+        ("/console", _) => response::redirect(ROOT),
         (_, Some(code)) => save(connection, code).await,
         (path, None) => files::answer(path).await,
     };
@@ -69,15 +69,15 @@ pub(crate) async fn answer(
     refused(&parts, body, answer).await
 }
 
-async fn save(connection: &Connection, code: &str) -> Answer {
+async fn save(connection: &Connection, code: &str) -> HttpResponse {
     match connection.shared.service.download(code.to_owned()).await {
         Ok(bytes) => {
-            let mut answer = answer::with_body(StatusCode::OK, "application/octet-stream", bytes);
+            let mut answer = response::with_body(StatusCode::OK, "application/octet-stream", bytes);
             answer
                 .headers_mut()
                 .insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
             answer
         }
-        Err(why) => answer::text(StatusCode::NOT_FOUND, why),
+        Err(why) => response::text(StatusCode::NOT_FOUND, why),
     }
 }

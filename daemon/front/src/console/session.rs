@@ -1,14 +1,14 @@
 //! The console's login: a token in a cookie, and the page's key in a header. No foreign page can
 //! send both.
 
-use crate::answer::{self, Answer};
 use crate::body;
 use crate::connection::Connection;
 use crate::dispatch::Context;
-use crate::facts::facts;
 use crate::http::login;
 use crate::login::Claim;
-use crate::seam::{Credentials, LoginError, Proof, Service};
+use crate::request_facts::facts;
+use crate::response::{self, HttpResponse};
+use crate::service::{Credentials, LoginError, Service, SessionCredential};
 use http::header::{COOKIE, HeaderValue, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
@@ -50,7 +50,7 @@ pub fn claim(headers: &HeaderMap, service: &dyn Service) -> Claim {
     both.map_or(Claim::Malformed, |(token, key)| Claim::Login(Credentials::Session { token, key }))
 }
 
-fn with_cookie(mut answer: Answer, service: &dyn Service, value: &str) -> Answer {
+fn with_cookie(mut answer: HttpResponse, service: &dyn Service, value: &str) -> HttpResponse {
     let name = service.console_cookie().unwrap_or_default();
     let cookie =
         HeaderValue::try_from(format!("{name}={value}; Path=/; Secure; HttpOnly; SameSite=Strict"));
@@ -59,26 +59,34 @@ fn with_cookie(mut answer: Answer, service: &dyn Service, value: &str) -> Answer
 }
 
 /// Opens, renews or ends a session.
-pub async fn answer(connection: &Connection, parts: &mut Parts, body: &mut Incoming) -> Answer {
+pub async fn answer(
+    connection: &Connection,
+    parts: &mut Parts,
+    body: &mut Incoming,
+) -> HttpResponse {
     let service = connection.shared.service.as_ref();
-    let Some(key) = key(&parts.headers) else { return answer::unauthorized(None) };
+    let Some(key) = key(&parts.headers) else { return response::unauthorized(None) };
     let read = body::read(body, parts, BODY_BYTES_BEFORE_LOGIN, &connection.shared.admission).await;
     let form = read.ok().and_then(|body| serde_json::from_slice(&body.bytes).ok());
     let proof = match (&parts.method, form, token(&parts.headers, service)) {
         (&Method::DELETE, _, Some(token)) => return end(connection, parts, token, key).await,
-        (&Method::DELETE, ..) => return answer::unauthorized(None),
-        (_, Some(Form { name: Some(user), password, .. }), _) => Proof::Login(Credentials::Basic {
-            user,
-            password: Zeroizing::new(password.unwrap_or_default()),
-        }),
-        (_, Some(Form { code: Some(code), .. }), _) => Proof::Code(code),
-        (_, Some(_), Some(token)) => Proof::Login(Credentials::Session { token, key: key.clone() }),
-        _ => return answer::unauthorized(None),
+        (&Method::DELETE, ..) => return response::unauthorized(None),
+        (_, Some(Form { name: Some(user), password, .. }), _) => {
+            SessionCredential::Login(Credentials::Basic {
+                user,
+                password: Zeroizing::new(password.unwrap_or_default()),
+            })
+        }
+        (_, Some(Form { code: Some(code), .. }), _) => SessionCredential::Code(code),
+        (_, Some(_), Some(token)) => {
+            SessionCredential::Login(Credentials::Session { token, key: key.clone() })
+        }
+        _ => return response::unauthorized(None),
     };
     match service.open_session(proof, key, connection.peer.source()).await {
-        Ok((token, about)) => with_cookie(answer::json(StatusCode::OK, &about), service, &token),
-        Err(LoginError::Wrong) => answer::unauthorized(None),
-        Err(error) => answer::unavailable(&error.to_string()),
+        Ok((token, about)) => with_cookie(response::json(StatusCode::OK, &about), service, &token),
+        Err(LoginError::Wrong) => response::unauthorized(None),
+        Err(error) => response::unavailable(&error.to_string()),
     }
 }
 
@@ -87,7 +95,7 @@ async fn end(
     parts: &Parts,
     token: Zeroizing<String>,
     key: Zeroizing<String>,
-) -> Answer {
+) -> HttpResponse {
     let (service, params) =
         (connection.shared.service.as_ref(), Params::Positional(vec![token.as_str().into()]));
     let caller = match login(connection, parts, Credentials::Session { token, key }).await {
@@ -98,7 +106,7 @@ async fn end(
     facts.path = super::RPC.to_owned();
     let ended =
         Context::new(connection, Some(caller), Arc::new(facts)).call("user_logout", params).await;
-    let answer =
-        ended.map_or_else(|error| answer::unavailable(&error.message), |_| answer::no_content());
+    let answer = ended
+        .map_or_else(|error| response::unavailable(&error.message), |_| response::no_content());
     with_cookie(answer, service, "; Max-Age=0")
 }

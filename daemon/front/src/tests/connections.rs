@@ -2,7 +2,7 @@
 
 use super::client::{admin, read_answer, start, start_all};
 use crate::connection::Timers;
-use crate::handshake::PeerDoor;
+use crate::handshake::PeerAcceptor;
 use crate::tls::ClientCertificates;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -50,7 +50,7 @@ struct Door {
     entered: Sender<TlsStream<TcpStream>>,
 }
 
-impl PeerDoor for Door {
+impl PeerAcceptor for Door {
     fn enter(&self, hello: StartHandshake<TcpStream>, _address: SocketAddr) {
         let (config, entered) = (Arc::clone(&self.config), self.entered.clone());
         tokio::spawn(async move {
@@ -223,7 +223,7 @@ async fn the_unix_socket_knows_its_caller_and_is_never_redirected() {
     assert_eq!(mode & 0o777, 0o660);
     assert!(running.front.serve_unix(&path).is_err(), "it is taken");
     let address = "10.0.0.12:20003".to_owned();
-    running.double.moves_to(crate::seam::Place::Master { address });
+    running.double.moves_to(crate::service::Routing::Master { address });
     let mut stream = UnixStream::connect(&path).await.unwrap();
     let length = ECHO.len();
     let request = format!("POST / HTTP/1.1\r\nHost: any\r\nContent-Length: {length}\r\n\r\n{ECHO}");

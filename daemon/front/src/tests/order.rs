@@ -1,7 +1,7 @@
 //! The order of checks, redirects, and the endpoints that are no calls.
 
 use super::client::{Got, admin, basic, collect, start, start_with};
-use crate::seam::Place;
+use crate::service::Routing;
 use crate::tls::ClientCertificates;
 use std::sync::atomic::Ordering;
 use tiebeam_proto::limits::BODIES_BYTES_MAX;
@@ -10,8 +10,8 @@ use tokio::io::AsyncWriteExt;
 const LIST: &str = r#"{"jsonrpc":"2.0","id":1,"method":"job_list"}"#;
 const ECHO: &str = r#"{"jsonrpc":"2.0","id":1,"method":"echo"}"#;
 
-fn elsewhere() -> Place {
-    Place::Master { address: "10.0.0.12:20003".to_owned() }
+fn elsewhere() -> Routing {
+    Routing::Master { address: "10.0.0.12:20003".to_owned() }
 }
 
 fn assert_challenges(got: &Got) {
@@ -22,7 +22,7 @@ fn assert_challenges(got: &Got) {
 #[tokio::test]
 async fn without_a_good_login_there_is_401_and_nothing_is_run() {
     let running = start().await;
-    for place in [Place::Here, elsewhere(), Place::NoMaster] {
+    for place in [Routing::Here, elsewhere(), Routing::NoMaster] {
         running.double.moves_to(place);
         for body in [LIST, ECHO, "{", "<methodCall>", "[]", &"x".repeat(5000)] {
             assert_challenges(&running.post("/rpc2", None, body).await);
@@ -34,7 +34,7 @@ async fn without_a_good_login_there_is_401_and_nothing_is_run() {
             assert_challenges(&running.post("/rpc2", Some(login), "{").await);
         }
     }
-    running.double.moves_to(Place::Here);
+    running.double.moves_to(Routing::Here);
     assert_challenges(&running.post("/", Some(&basic("admin", "geheim")), ECHO).await);
     assert!(running.double.started().is_empty());
     let got = running.get("/metrics", "Sec-Fetch-Mode: cors\r\n").await;
@@ -90,7 +90,7 @@ async fn a_call_for_the_master_is_redirected_with_its_login_unseen() {
     assert_eq!(running.double.logins.load(Ordering::Relaxed), 0);
     assert_eq!(running.post("/", Some(&admin()), LIST).await.status, 200);
 
-    running.double.moves_to(Place::NoMaster);
+    running.double.moves_to(Routing::NoMaster);
     let got = running.post("/", Some(&wrong), ECHO).await;
     assert_eq!((got.status, got.headers["retry-after"].as_str()), (503, "1"));
     assert!(running.double.started().iter().all(|method| method == "job_list"));
@@ -153,7 +153,7 @@ async fn the_probes_answer_without_a_login() {
     assert_eq!(word("/is_master").await, (200, "true".to_owned()));
     assert_eq!(word("/health/live").await, (200, r#"{"live":true}"#.to_owned()));
     assert_eq!(word("/health/ready").await.0, 200);
-    running.double.moves_to(Place::NoMaster);
+    running.double.moves_to(Routing::NoMaster);
     let got = running.get("/master", "").await;
     assert_eq!((got.status, got.headers["retry-after"].as_str()), (503, "1"));
     assert_eq!(word("/is_master").await, (503, "false".to_owned()));

@@ -1,9 +1,9 @@
 //! A service with one user (`admin`, password `geheim:ü`), a token, a certificate's user, and a
 //! few methods that show what the front did.
 
-use crate::seam::{
-    Call, Caller, Credentials, Events, LoginError, Master, MethodClass, Place, Service, Source,
-    Standing, Via,
+use crate::service::{
+    AuthMethod, Call, Caller, Credentials, Events, LoginError, LoginStatus, Master, MethodClass,
+    Routing, Service, Source,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
@@ -19,8 +19,8 @@ pub const PASSWORD: &str = "geheim:ü";
 
 /// What a test can set and see.
 pub struct Double {
-    pub place: Mutex<Place>,
-    pub standing: Mutex<Standing>,
+    pub place: Mutex<Routing>,
+    pub status: Mutex<LoginStatus>,
     pub revoked: CancellationToken,
     /// Methods in the order of their start.
     pub started: Mutex<Vec<String>>,
@@ -36,8 +36,8 @@ pub struct Double {
 impl Double {
     pub fn new() -> Arc<Double> {
         Arc::new(Double {
-            place: Mutex::new(Place::Here),
-            standing: Mutex::new(Standing::Good),
+            place: Mutex::new(Routing::Here),
+            status: Mutex::new(LoginStatus::Good),
             revoked: CancellationToken::new(),
             started: Mutex::default(),
             logins: AtomicUsize::new(0),
@@ -50,11 +50,11 @@ impl Double {
 
     /// The login is good again until the next subscription was accepted.
     pub fn expire_at_event(&self) {
-        *self.standing.lock().unwrap() = Standing::Good;
+        *self.status.lock().unwrap() = LoginStatus::Good;
         self.expires.store(true, Ordering::Relaxed);
     }
 
-    pub fn moves_to(&self, place: Place) {
+    pub fn moves_to(&self, place: Routing) {
         *self.place.lock().unwrap() = place;
     }
 
@@ -66,7 +66,7 @@ impl Double {
 /// The double as the front has it.
 pub struct Handle(pub Arc<Double>);
 
-fn caller(user: &str, via: Via) -> Arc<Caller> {
+fn caller(user: &str, via: AuthMethod) -> Arc<Caller> {
     Arc::new(Caller { user: user.to_owned(), via, expires_us: None, credential_revision: 1 })
 }
 
@@ -75,7 +75,7 @@ impl Service for Handle {
         11
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> Routing {
         self.0.place.lock().unwrap().clone()
     }
 
@@ -128,26 +128,26 @@ impl Service for Handle {
             Credentials::Basic { user, password }
                 if user == "admin" && password.as_str() == PASSWORD =>
             {
-                Ok(caller(&user, Via::Basic))
+                Ok(caller(&user, AuthMethod::Basic))
             }
             Credentials::Bearer(token) if token.as_str() == "tb1.good" => {
-                Ok(caller("bob", Via::Bearer { token_id: "1".to_owned() }))
+                Ok(caller("bob", AuthMethod::Bearer { token_id: "1".to_owned() }))
             }
             Credentials::Certificate(certificate)
                 if certificate.uris.iter().any(|uri| uri.ends_with("/user/carol")) =>
             {
                 let subject = certificate.subject.clone();
-                Ok(caller("carol", Via::Certificate { subject }))
+                Ok(caller("carol", AuthMethod::Certificate { subject }))
             }
             Credentials::Bearer(token) if token.as_str() == "tb1.busy" => Err(LoginError::NoMaster),
-            Credentials::Unix { uid, pid } => Ok(caller("root", Via::Unix { uid, pid })),
+            Credentials::Unix { uid, pid } => Ok(caller("root", AuthMethod::Unix { uid, pid })),
             _ => Err(LoginError::Wrong),
         };
         async move { verified }.boxed()
     }
 
-    fn standing(&self, _caller: &Caller) -> Standing {
-        *self.0.standing.lock().unwrap()
+    fn status(&self, _caller: &Caller) -> LoginStatus {
+        *self.0.status.lock().unwrap()
     }
 
     fn revoked(&self, _caller: Arc<Caller>) -> BoxFuture<'static, ()> {
@@ -202,7 +202,7 @@ impl Service for Handle {
         let double = Arc::clone(&self.0);
         async move {
             if double.expires.load(Ordering::Relaxed) {
-                *double.standing.lock().unwrap() = Standing::Expired;
+                *double.status.lock().unwrap() = LoginStatus::Expired;
             }
             if filter["jobs"] == "none" {
                 return Err(RpcError::new(ErrorCode::InvalidArguments, "no such jobs"));
@@ -217,13 +217,13 @@ impl Service for Handle {
 
     fn master(&self) -> Option<Master> {
         match self.place() {
-            Place::NoMaster => None,
+            Routing::NoMaster => None,
             _ => Some(Master { host: "127.0.0.11".to_owned(), name: "n11".to_owned() }),
         }
     }
 
     fn confirm_master(&self) -> BoxFuture<'static, bool> {
-        let here = self.place() == Place::Here;
+        let here = self.place() == Routing::Here;
         async move { here }.boxed()
     }
 
@@ -232,7 +232,7 @@ impl Service for Handle {
     }
 
     fn ready(&self) -> (bool, Value) {
-        (self.place() != Place::NoMaster, json!({"applied": 42}))
+        (self.place() != Routing::NoMaster, json!({"applied": 42}))
     }
 
     fn applied(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! `/ws`: upgrade, calls, subscriptions, and how a session ends.
 
 use super::client::{Running, admin, read_answer, start};
-use crate::seam::{Place, Standing};
+use crate::service::{LoginStatus, Routing};
 use serde_json::{Value, json};
 use soketto::handshake::{Client, ServerResponse};
 use std::sync::Arc;
@@ -71,12 +71,12 @@ async fn the_upgrade_is_checked_like_a_call() {
     assert_eq!(running.get("/ws", &upgrade(wrong)).await.status, 401);
     let page = upgrade(&format!("{login}Origin: https://evil.example\r\n"));
     assert_eq!(running.get("/ws", &page).await.status, 403);
-    running.double.moves_to(Place::Master { address: "n12:1".to_owned() });
+    running.double.moves_to(Routing::Master { address: "n12:1".to_owned() });
     let got = running.get("/ws", &upgrade(wrong)).await;
     assert_eq!((got.status, got.headers["location"].as_str()), (302, "wss://n12:1/ws"));
-    running.double.moves_to(Place::NoMaster);
+    running.double.moves_to(Routing::NoMaster);
     assert_eq!(running.get("/ws", &upgrade(&login)).await.status, 503);
-    running.double.moves_to(Place::Here);
+    running.double.moves_to(Routing::Here);
     let got = running.get("/ws", &upgrade(&login)).await;
     assert_eq!(got.status, 101);
     assert_eq!(got.headers["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
@@ -102,12 +102,12 @@ async fn calls_mean_the_same_as_over_http() {
     let facts = running.double.facts.lock().unwrap().clone();
     assert_eq!((&facts["protocol"], &facts["path"]), (&json!("ws"), &json!("/ws")));
 
-    running.double.moves_to(Place::Master { address: "n12:1".to_owned() });
+    running.double.moves_to(Routing::Master { address: "n12:1".to_owned() });
     session.send(&call(json!(1), "echo", json!([]))).await;
     assert_eq!(session.next().await.unwrap()["error"]["code"], -32005);
     session.send(&call(json!(1), "job_list", json!([]))).await;
     assert_eq!(session.next().await.unwrap()["result"], json!(["node_list"]));
-    *running.double.standing.lock().unwrap() = Standing::Expired;
+    *running.double.status.lock().unwrap() = LoginStatus::Expired;
     session.send(&call(json!(1), "job_list", json!([]))).await;
     assert_eq!(session.next().await.unwrap()["error"]["code"], -32008);
 }
@@ -167,7 +167,7 @@ async fn a_session_ends_with_its_login_and_with_the_daemon() {
 async fn a_subscription_whose_login_expired_says_so() {
     let running = start().await;
     let mut session = open(&running).await;
-    *running.double.standing.lock().unwrap() = Standing::Expired;
+    *running.double.status.lock().unwrap() = LoginStatus::Expired;
     session.send(&call(json!(1), "subscribe", json!([{}]))).await;
     assert_eq!(session.next().await.unwrap()["error"]["code"], -32008);
     running.double.expire_at_event();

@@ -20,8 +20,12 @@ fn a_command_outlives_the_daemon_and_runs_once() {
     // All of the first daemon goes: its tasks, its watch over the shim.
     drop(first);
     let (host, found) = data.open();
-    let expected =
-        Found { job: JOB.into(), key: "long".into(), epoch: 7, state: FoundState::Running };
+    let expected = RecoveredCommand {
+        job: JOB.into(),
+        key: "long".into(),
+        epoch: 7,
+        state: RecoveredState::Running,
+    };
     assert_eq!(found, [expected]);
     runtime().block_on(async {
         assert_eq!(host.status(JOB, "long").await.unwrap(), CommandState::Running);
@@ -31,7 +35,7 @@ fn a_command_outlives_the_daemon_and_runs_once() {
         assert_eq!((end.result, end.output.as_str()), (CommandResult::Ok, "done\n"));
     });
     assert_eq!(fs::read_to_string(&mark).unwrap(), "ran\n");
-    assert_eq!(data.open().1[0].state, FoundState::Ended);
+    assert_eq!(data.open().1[0].state, RecoveredState::Ended);
 }
 
 #[tokio::test]
@@ -61,7 +65,7 @@ async fn a_shim_that_is_killed_leaves_doubt_and_no_processes() {
     // It is never run again, and the next daemon says the same.
     assert!(matches!(host.start(shell("doubt", &script)).await, Err(HostError::Unknown { .. })));
     assert!(matches!(host.fence(JOB, "doubt", 8, "x").await.unwrap(), Fence::Unknown { .. }));
-    assert_eq!(data.open().1[0].state, FoundState::Unknown { evidence });
+    assert_eq!(data.open().1[0].state, RecoveredState::Unknown { evidence });
 }
 
 #[tokio::test]
@@ -75,7 +79,7 @@ async fn a_fence_before_the_start_holds_for_ever() {
         assert_eq!(host.wait(JOB, "fenced").await.unwrap().result, CommandResult::Refused);
         assert_eq!(host.fence(JOB, "fenced", 9, "again").await.unwrap(), Fence::Refused);
     }
-    assert_eq!(data.open().1[0].state, FoundState::Refused);
+    assert_eq!(data.open().1[0].state, RecoveredState::Refused);
     let (host, _) = data.open();
     let end = run(&host, shell("ended", "true")).await;
     assert_eq!(host.fence(JOB, "ended", 8, "x").await.unwrap(), Fence::Ended(end.into()));
@@ -88,7 +92,7 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     // The daemon's last act was the intent.
     let place = data.place("half");
     place.create().unwrap();
-    let intent = Line::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
+    let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
     Journal::lock(&place).unwrap().append(intent.clone()).unwrap();
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::Starting);
     // Its shim comes, and finds nobody to tell it what to do.
@@ -101,10 +105,10 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     assert!(!orphan.status.success());
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::NotStarted);
     // Or the next daemon comes first.
-    let intent = Line::Intent { nonce: "n2".into(), epoch: 7, digest: "d".into(), at_us: 2 };
+    let intent = JournalLine::Intent { nonce: "n2".into(), epoch: 7, digest: "d".into(), at_us: 2 };
     Journal::lock(&place).unwrap().append(intent).unwrap();
     let (host, found) = data.open();
-    assert_eq!(found[0].state, FoundState::NotStarted);
+    assert_eq!(found[0].state, RecoveredState::NotStarted);
     assert_eq!(run(&host, shell("half", "echo ran")).await.output, "ran\n");
 }
 
@@ -114,7 +118,7 @@ async fn what_could_not_be_voided_at_the_start_is_voided_when_there_is_room() {
     let data = Data::new();
     let place = data.place("half");
     fs::create_dir_all(&place.folder).unwrap();
-    let intent = Line::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
+    let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
     Journal::lock(&place).unwrap().append(intent).unwrap();
     let lines = fs::read(place.journal()).unwrap();
     // In its place a file that can be read and does not grow.
@@ -125,7 +129,7 @@ async fn what_could_not_be_voided_at_the_start_is_voided_when_there_is_room() {
     let path = format!("/proc/self/fd/{}", full.as_raw_fd());
     std::os::unix::fs::symlink(path, place.journal()).unwrap();
     let (host, found) = data.open();
-    assert!(matches!(found[0].state, FoundState::Unknown { .. }), "{found:?}");
+    assert!(matches!(found[0].state, RecoveredState::Unknown { .. }), "{found:?}");
     fs::remove_file(place.journal()).unwrap();
     fs::write(place.journal(), lines).unwrap();
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::NotStarted);
@@ -146,8 +150,10 @@ async fn a_shim_of_another_boot_or_another_start_is_gone() {
         let mut journal = Journal::lock(&place).unwrap();
         let nonce = "n".to_owned();
         let (epoch, digest) = (7, "d".to_owned());
-        journal.append(Line::Intent { nonce: nonce.clone(), epoch, digest, at_us: 1 }).unwrap();
-        journal.append(Line::Running { nonce, shim, cgroup: None, at_us: 2 }).unwrap();
+        journal
+            .append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 1 })
+            .unwrap();
+        journal.append(JournalLine::Running { nonce, shim, cgroup: None, at_us: 2 }).unwrap();
         drop(journal);
         host.stop(JOB, key).await.unwrap();
         match host.status(JOB, key).await.unwrap() {

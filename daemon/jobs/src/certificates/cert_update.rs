@@ -2,10 +2,10 @@
 
 use crate::error::invalid;
 use crate::select;
-use crate::world::CertificateOffer;
+use crate::world::CertificateInput;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_proto::RpcError;
@@ -22,15 +22,23 @@ pub(crate) static JOB: Job = Job {
                       shown to nobody. Between nodes the cluster's own certificates are used, \
                       whatever stands here. Returns the certificate's facts.",
         params: &[
-            Param::must("key", Type::Text, "private key, PEM").secret(Secrecy::Secret),
-            Param::must("cert", Type::Text, "certificate, then its chain, PEM; one is fine"),
-            Param::may("ca", Type::Text, "authority that it leads to, PEM"),
-            Param::may(
+            Param::mandatory("key", ParamType::Text, "private key, PEM").secret(Secrecy::Secret),
+            Param::mandatory(
+                "cert",
+                ParamType::Text,
+                "certificate, then its chain, PEM; one is fine",
+            ),
+            Param::optional("ca", ParamType::Text, "authority that it leads to, PEM"),
+            Param::optional(
                 "verify_cert",
-                Type::Bool,
+                ParamType::Bool,
                 "true: refuse a certificate whose issuer is missing; false: check no chain",
             ),
-            Param::may("force", Type::Bool, "true: take it although names are missing; false"),
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "true: take it although names are missing; false",
+            ),
         ],
         examples: &[r#"{"key": "-----BEGIN PRIVATE KEY-----\n…",
                 "cert": "-----BEGIN CERTIFICATE-----\n…"}"#],
@@ -55,7 +63,7 @@ fn check(params: &Params) -> Result<(), RpcError> {
 
 async fn cert_update(run: Run) -> Result<Value, JobError> {
     let text = |name: &str| run.text(name).unwrap_or_default().to_owned();
-    let offer = CertificateOffer {
+    let offer = CertificateInput {
         key: text("key"),
         cert: text("cert"),
         ca: run.text("ca").map(str::to_owned),

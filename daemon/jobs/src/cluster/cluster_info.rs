@@ -1,6 +1,6 @@
 //! `cluster_info`: the cluster in one answer.
 
-use super::seats;
+use super::quorum;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::declaration::Declaration;
@@ -40,7 +40,7 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
         }
     }
     let voters = state.members.values().filter(|member| member.voter).count();
-    seats::warn_if_even(&run, voters);
+    quorum::warn_if_even(&run, voters);
     Ok(json!({
         "name": state.cluster.name,
         "id": state.cluster.id,

@@ -1,10 +1,10 @@
 //! `master_change`: hands the master's place to another node.
 
-use crate::cluster::seats;
+use crate::cluster::quorum;
 use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -17,7 +17,11 @@ pub(crate) static JOB: Job = Job {
                       happens if one of them is the master already. A node with a higher affinity \
                       gets the place back by itself: for maintenance, lower that one first. \
                       Returns `{master, was}`.",
-        params: &[Param::may("nids", Type::Nodes, "who may become the master; else any voter")],
+        params: &[Param::optional(
+            "nids",
+            ParamType::Nodes,
+            "who may become the master; else any voter",
+        )],
         examples: &[r#"{"nids": [12]}"#, r#"{}"#],
         deadline_s: Some(60),
         ..Declaration::ACT
@@ -38,7 +42,7 @@ async fn master_change(run: Run) -> Result<Value, JobError> {
     if done {
         return Ok(json!({"master": master, "was": was}));
     }
-    run.world().hand_over(&wanted).await?;
+    run.world().transfer_leadership(&wanted).await?;
     Err(JobError::failed("the job goes on on the new master"))
 }
 
@@ -58,7 +62,7 @@ fn candidates(run: &Run) -> Result<Vec<u32>, JobError> {
             }
         }
     }
-    wanted.retain(|node| seats::seat(run, *node).is_ok_and(|seat| seat.voter));
+    wanted.retain(|node| quorum::role(run, *node).is_ok_and(|role| role.voter));
     match wanted.is_empty() {
         true => Err(JobError::failed("none of these nodes votes; only a voter can be the master")),
         false => Ok(wanted),

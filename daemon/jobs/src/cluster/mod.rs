@@ -19,4 +19,4 @@ pub mod node_suspend;
 pub mod node_token;
 pub mod node_wait_offline;
 pub mod node_wait_ready;
-mod seats;
+mod quorum;

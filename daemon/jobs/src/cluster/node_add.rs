@@ -3,23 +3,25 @@
 //! The node's key comes with its own request to join, never from a caller: the listed declaration
 //! has no parameter for it, [`NODE_JOIN`] has, and only the endpoint that checks tokens runs that.
 
-use crate::cluster::seats;
+use crate::cluster::quorum;
 use crate::error::within;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::expiry::Now;
 use tiebeam_core::member::{JoinToken, MemberChange};
 use tiebeam_core::proposal::Write;
 use tiebeam_proto::RpcError;
 
-const NID: Param = Param::may("nid", Type::Int, "the node's id, 1 to 65535; the next free one");
-const NAME: Param = Param::must("name", Type::Line, "the node's name: letters, digits, - and .");
+const NID: Param =
+    Param::optional("nid", ParamType::Int, "the node's id, 1 to 65535; the next free one");
+const NAME: Param =
+    Param::mandatory("name", ParamType::Line, "the node's name: letters, digits, - and .");
 const ADDRESS: Param =
-    Param::must("address", Type::Line, "HOST:PORT at which clients and members reach it");
-const ROLE: Param = Param::may("role", Type::Line, "voter or learner; as the token says");
+    Param::mandatory("address", ParamType::Line, "HOST:PORT at which clients and members reach it");
+const ROLE: Param = Param::optional("role", ParamType::Line, "voter or learner; as the token says");
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -32,10 +34,10 @@ pub(crate) static JOB: Job = Job {
                       The node is a learner at first and votes, if that is its role, when it has \
                       caught up. By joining alone a cluster gets 3 voters; further nodes stay \
                       learners unless the role says otherwise. Returns `{nid, role}`.",
-        params: &[NID, NAME, ADDRESS.or(&["priv_net"]), seats::PRIV_NET, ROLE],
+        params: &[NID, NAME, ADDRESS.or(&["priv_net"]), quorum::PRIV_NET, ROLE],
         examples: &[r#"{"nid": 14, "name": "n14", "address": "127.0.0.14:20003"}"#],
         deadline_s: Some(60),
-        locks: seats::lock,
+        locks: quorum::lock,
         precheck: check,
         ..Declaration::ACT
     },
@@ -50,8 +52,8 @@ pub static NODE_JOIN: Job = Job {
             NAME,
             ADDRESS,
             ROLE,
-            Param::must("token_id", Type::Line, "the id of the token that was presented"),
-            Param::must("key_hash", Type::Line, "SHA-256 of the node's public key"),
+            Param::mandatory("token_id", ParamType::Line, "the id of the token that was presented"),
+            Param::mandatory("key_hash", ParamType::Line, "SHA-256 of the node's public key"),
         ],
         examples: &[r#"{"nid": 14, "name": "n14", "address": "127.0.0.14:20003",
             "token_id": "0a1b2c3d4e5f", "key_hash": "sha256:00"}"#],
@@ -61,8 +63,8 @@ pub static NODE_JOIN: Job = Job {
 };
 
 fn check(params: &Params) -> Result<(), RpcError> {
-    within(params, "nid", 1..=seats::NODE_ID_MAX)?;
-    seats::check_entry(params)
+    within(params, "nid", 1..=quorum::NODE_ID_MAX)?;
+    quorum::check_entry(params)
 }
 
 async fn node_add(run: Run) -> Result<Value, JobError> {
@@ -74,7 +76,7 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
         ));
     };
     let token = token(&state, token_id, key_hash, run.principal().now)?;
-    let entries = seats::entries(&run);
+    let entries = quorum::entries(&run);
     let node = node_id(&run, token, &entries)?;
     if let Some(member) = state.members.get(&node) {
         if member.key_hash == key_hash {
@@ -94,8 +96,8 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
         return Err(JobError::failed("another node has this key; a node makes its own"));
     }
     let (name, address) = (run.text("name").unwrap_or(""), run.text("address").unwrap_or(""));
-    seats::check_unique(&entries, node, "name", name)?;
-    seats::check_unique(&entries, node, "address", address)?;
+    quorum::check_unique(&entries, node, "name", name)?;
+    quorum::check_unique(&entries, node, "address", address)?;
     let role = role(&run, token, &entries)?;
     run.set(
         &State::node_path(node),
@@ -141,7 +143,7 @@ fn node_id(run: &Run, token: &JoinToken, entries: &BTreeMap<u32, Value>) -> Resu
     }
     let next = || entries.keys().next_back().map_or(1, |last| last.saturating_add(1));
     let node = asked.or(token.node).unwrap_or_else(next);
-    if i64::from(node) > seats::NODE_ID_MAX {
+    if i64::from(node) > quorum::NODE_ID_MAX {
         return Err(JobError::failed("there is no free id above the last one; give `nid`"));
     }
     Ok(node)
@@ -152,7 +154,7 @@ fn role(
     token: &JoinToken,
     entries: &BTreeMap<u32, Value>,
 ) -> Result<&'static str, JobError> {
-    let voters = seats::voters_meant(entries);
+    let voters = quorum::intended_voters(entries);
     let asked = run.text("role").map(str::to_owned);
     let role = match (asked, token.role.clone()) {
         (Some(asked), Some(meant)) if asked != meant => {
@@ -162,18 +164,18 @@ fn role(
     };
     let votes = match role {
         Some(role) => role == "voter",
-        None => voters < seats::VOTERS_BY_JOINING,
+        None => voters < quorum::VOTERS_BY_JOINING,
     };
-    if votes && voters >= seats::VOTERS_MAX {
+    if votes && voters >= quorum::VOTERS_MAX {
         let text = format!("there are {voters} voters, as many as can be; let it be a learner");
         return Err(JobError::Failed(text));
     }
-    if !votes && entries.len() - voters >= seats::LEARNERS_MAX {
-        let text = format!("there are {} learners, as many as can be", seats::LEARNERS_MAX);
+    if !votes && entries.len() - voters >= quorum::LEARNERS_MAX {
+        let text = format!("there are {} learners, as many as can be", quorum::LEARNERS_MAX);
         return Err(JobError::Failed(text));
     }
     if votes {
-        seats::warn_if_even(run, voters + 1);
+        quorum::warn_if_even(run, voters + 1);
     }
     Ok(if votes { "voter" } else { "learner" })
 }

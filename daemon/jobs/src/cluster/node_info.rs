@@ -4,7 +4,7 @@ use super::node_state::state_of;
 use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
                       revision, lag, version, uptime, load, disk, expiry of its certificate. Of a \
                       node that is offline it is what was known last. With several nodes: one \
                       such entry each, by id.",
-        params: &[Param::must("nid", Type::Nodes, select::SOME)],
+        params: &[Param::mandatory("nid", ParamType::Nodes, select::SOME)],
         examples: &[r#"{"nid": 11}"#, r#"{"nid": ["n11", "n12"]}"#],
         ..Declaration::READ
     },

@@ -1,11 +1,11 @@
 //! `node_label`: sets and deletes labels of a node.
 
-use crate::cluster::seats;
+use crate::cluster::quorum;
 use crate::error::invalid;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 /// Labels of one node.
@@ -24,16 +24,16 @@ pub(crate) static JOB: Job = Job {
                       or false are kept as text. A label that is deleted and is not there is no \
                       error. Returns the node's labels.",
         params: &[
-            seats::ONE,
-            Param::may("set", Type::Dict, "labels to set: {rack: a}").strings_at(&[""]),
-            Param::may("delete", Type::Lines, "names of labels to delete: [rack]"),
+            quorum::ONE,
+            Param::optional("set", ParamType::Dict, "labels to set: {rack: a}").strings_at(&[""]),
+            Param::optional("delete", ParamType::Lines, "names of labels to delete: [rack]"),
         ],
         examples: &[
             r#"{"nid": 12, "set": {"rack": "b", "slot": 7}}"#,
             r#"{"nid": 13, "set": {"group": "db,web"}}"#,
             r#"{"nid": "n12", "delete": ["rack"]}"#,
         ],
-        locks: seats::lock,
+        locks: quorum::lock,
         precheck: check,
         ..Declaration::MODIFY
     },
@@ -74,7 +74,7 @@ fn text_of(value: &Value) -> Option<String> {
 }
 
 async fn node_label(run: Run) -> Result<Value, JobError> {
-    let node = seats::one_node(&run)?;
+    let node = quorum::one_node(&run)?;
     let at = State::node_path(node).child("labels");
     let set = run.param("set").and_then(Value::as_object).cloned().unwrap_or_default();
     for (name, value) in set {

@@ -1,11 +1,11 @@
 //! `node_modify`: changes a node's address and its affinity to be the master.
 
-use crate::cluster::seats;
+use crate::cluster::quorum;
 use crate::error::{invalid, within};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 /// The largest affinity: it is a rank among a handful of nodes, no measure.
@@ -24,17 +24,17 @@ pub(crate) static JOB: Job = Job {
                       node: change its own settings file first, so that it listens there, and see \
                       that its certificate covers the host. Returns the node's entry.",
         params: &[
-            seats::ONE,
-            Param::may("affinity", Type::Int, "0 to 1000; 0: never the master"),
-            Param::may("address", Type::Line, "HOST:PORT at which others reach it")
+            quorum::ONE,
+            Param::optional("affinity", ParamType::Int, "0 to 1000; 0: never the master"),
+            Param::optional("address", ParamType::Line, "HOST:PORT at which others reach it")
                 .or(&["priv_net"]),
-            seats::PRIV_NET,
+            quorum::PRIV_NET,
         ],
         examples: &[
             r#"{"nid": 13, "affinity": 0}"#,
             r#"{"nid": "n12", "address": "10.0.0.12:20003"}"#,
         ],
-        locks: seats::lock,
+        locks: quorum::lock,
         precheck: check,
         ..Declaration::MODIFY
     },
@@ -47,12 +47,12 @@ fn check(params: &Params) -> Result<(), RpcError> {
         let error = invalid("affinity", "there is nothing to change");
         return Err(error.hint("give `affinity` or `address`"));
     }
-    seats::check_entry(params)
+    quorum::check_entry(params)
 }
 
 async fn node_modify(run: Run) -> Result<Value, JobError> {
-    let node = seats::one_node(&run)?;
-    let entries = seats::entries(&run);
+    let node = quorum::one_node(&run)?;
+    let entries = quorum::entries(&run);
     let at = State::node_path(node);
     if let Some(affinity) = run.int("affinity") {
         let able = |(id, entry): (&u32, &Value)| {
@@ -65,7 +65,7 @@ async fn node_modify(run: Run) -> Result<Value, JobError> {
         run.set(&at.child("affinity"), json!(affinity))?;
     }
     if let Some(address) = run.text("address").or_else(|| run.text("priv_net")) {
-        seats::check_unique(&entries, node, "address", address)?;
+        quorum::check_unique(&entries, node, "address", address)?;
         run.set(&at.child("address"), json!(address))?;
     }
     Ok(run.get(&at).unwrap_or_default())

@@ -4,14 +4,14 @@
 //! removed by this job itself, several by parts of it, each a job of its own with its own lock,
 //! record and end; what this job then tells of each node is what that one came to.
 
-use crate::batch::{self, Batches, End};
-use crate::cluster::seats;
+use crate::batch::{self, Batches, NodeResult};
+use crate::cluster::quorum;
 use crate::select;
-use crate::world::Part;
+use crate::world::ChildJob;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::member::MemberChange;
 use tiebeam_proto::Outcome;
@@ -41,8 +41,12 @@ pub(crate) static JOB: Job = Job {
                       each node `{result, job, voters}`, with `not_run` for those that were not \
                       tried.",
         params: &[
-            Param { about: select::SOME, ..seats::ONE },
-            Param::may("force", Type::Bool, "also if too few voters would be left; false"),
+            Param { about: select::SOME, ..quorum::ONE },
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "also if too few voters would be left; false",
+            ),
         ],
         examples: &[
             r#"{"nid": 13}"#,
@@ -59,7 +63,7 @@ pub(crate) static JOB: Job = Job {
 /// A job that leaves the removing to its parts must not stand in their way.
 fn locks(state: &State, params: &Params) -> Vec<Lock> {
     match select::is_one(params.get("nid")) {
-        true => seats::lock(state, params),
+        true => quorum::lock(state, params),
         false => Vec::new(),
     }
 }
@@ -72,20 +76,20 @@ async fn node_remove(run: Run) -> Result<Value, JobError> {
 }
 
 async fn remove(run: &Run) -> Result<Value, JobError> {
-    let node = seats::one_node(run)?;
-    let seat = seats::seat(run, node)?;
+    let node = quorum::one_node(run)?;
+    let role = quorum::role(run, node)?;
     let mut voters = run.state().voters().count();
-    if seat.voter {
+    if role.voter {
         voters -= 1;
-        seats::check_not_last(run, node)?;
+        quorum::check_not_last(run, node)?;
         if !run.flag("force", false) {
-            seats::check_quorum_without(run, node).await?;
+            quorum::check_quorum_without(run, node).await?;
         }
-        seats::leave_to_another(run, node).await?;
-        seats::warn_if_even(run, voters);
+        quorum::leave_to_another(run, node).await?;
+        quorum::warn_if_even(run, voters);
     }
     run.remove(&State::node_path(node))?;
-    run.change_member(MemberChange::Remove { node, raft_id: seat.raft_id });
+    run.change_member(MemberChange::Remove { node, raft_id: role.raft_id });
     Ok(json!({"nid": node, "voters": voters}))
 }
 
@@ -108,7 +112,7 @@ async fn decide(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
         let nodes = in_order(run, select::find_nodes(run, "nid")?);
         check_steps(run, &nodes, force).await.and(Ok(nodes))
     };
-    run.decided(ORDER, order).await
+    run.memoize(ORDER, order).await
 }
 
 /// Learners first, then voters that do not answer, and the master last: it hands its place over
@@ -134,25 +138,25 @@ async fn check_steps(run: &Run, nodes: &[u32], force: bool) -> Result<(), JobErr
             return Err(JobError::Declined(text.to_owned()));
         }
         if !force {
-            seats::check_majority(run, &left).await?;
+            quorum::check_majority(run, &left).await?;
         }
     }
     Ok(())
 }
 
 /// Removes one node by a job of its own and tells what that came to.
-async fn remove_part(run: &Run, node: u32, force: bool) -> End {
+async fn remove_part(run: &Run, node: u32, force: bool) -> NodeResult {
     let params = json!({"nid": [node.to_string()], "force": force});
-    let part = Part {
-        bond: Default::default(),
+    let part = ChildJob {
+        child_options: Default::default(),
         job: "node_remove",
         params: params.as_object().cloned().unwrap_or_else(Map::new),
         key: format!("remove-n{node}"),
         deadline_s: ONE_S,
     };
-    let record = match run.world().part(part).await {
+    let record = match run.world().run_child(part).await {
         Ok(record) => record,
-        Err(error) => return End::of(&Err(error)),
+        Err(error) => return NodeResult::of(&Err(error)),
     };
     let ended = record.outcome.unwrap_or(Outcome::Indeterminate);
     let mut output = json!({"result": ended.name(), "job": record.job});
@@ -167,8 +171,8 @@ async fn remove_part(run: &Run, node: u32, force: bool) -> End {
         // That somebody cancelled the part, or its time was over, is so of the part alone.
         Outcome::Cancelled | Outcome::Timeout => {
             let why = format!("its job {}: {why}", record.job);
-            End { output, outcome: Outcome::Failed, why, last: false }
+            NodeResult { output, outcome: Outcome::Failed, why, last: false }
         }
-        outcome => End { output, outcome, why, last: false },
+        outcome => NodeResult { output, outcome, why, last: false },
     }
 }

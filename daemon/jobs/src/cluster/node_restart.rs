@@ -2,18 +2,18 @@
 //!
 //! A request names the run of the daemon that is to end, so a repeated request ends no other run.
 
-use super::seats;
+use super::quorum;
 use crate::error::within;
-use crate::world::Life;
+use crate::world::DaemonInstance;
 use crate::{Job, JobError, Run, select};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
 use tiebeam_proto::Outcome;
 
-const LOOK_MS: u64 = 200;
+const POLL_MS: u64 = 200;
 /// Looks for which members are waited for before a refusal: a new master has heard nobody yet.
-const HEAR_LOOKS: u32 = 25;
+const HEAR_POLLS: u32 = 25;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -24,11 +24,15 @@ pub(crate) static JOB: Job = Job {
                       on. Needs systemd. Declined where it would cost the majority of three or \
                       more voters. Returns `{node: {result, version}}`.",
         params: &[
-            Param::must("nodes", Type::Nodes, "ids, names, `label=value`, `all`"),
-            Param::may("timeout_s", Type::Int, "seconds for each node to be ready again; 300"),
+            Param::mandatory("nodes", ParamType::Nodes, "ids, names, `label=value`, `all`"),
+            Param::optional(
+                "timeout_s",
+                ParamType::Int,
+                "seconds for each node to be ready again; 300",
+            ),
         ],
         examples: &[r#"{"nodes": "all"}"#],
-        locks: seats::lock,
+        locks: quorum::lock,
         precheck: |params| within(params, "timeout_s", 1..=3600),
         since_level: level::FEEDS,
         ..Declaration::ACT
@@ -37,13 +41,13 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn node_restart(run: Run) -> Result<Value, JobError> {
-    let runs = run.decided("runs", runs(&run)).await?;
+    let runs = run.memoize("runs", runs(&run)).await?;
     let mut output = Value::from_iter(
         runs.iter().map(|(node, _)| (node.to_string(), json!({"result": "not_run"}))),
     );
     for (done, (node, old)) in runs.iter().enumerate() {
         run.progress(done, runs.len(), &format!("node {node} restarts"));
-        match run.decided(&format!("restarted {node}"), restart(&run, *node, old)).await {
+        match run.memoize(&format!("restarted {node}"), restart(&run, *node, old)).await {
             Ok(version) => output[node.to_string()] = json!({"result": "ok", "version": version}),
             Err(error) => {
                 output[node.to_string()]["result"] = json!(error.outcome().name());
@@ -65,9 +69,9 @@ async fn runs(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
     nodes.sort_by_key(|node| *node == run.world().master().0);
     for node in nodes {
         let declined = |why: &str| Err(JobError::Declined(format!("node {node} {why}")));
-        match run.world().life(node, String::new()).await {
+        match run.world().daemon_instance(node, String::new()).await {
             None => return declined("does not answer"),
-            Some(Life { is_supervised: false, .. }) => {
+            Some(DaemonInstance { is_supervised: false, .. }) => {
                 return declined("is not run by systemd; nothing would start it");
             }
             Some(life) => runs.push((node, life.run)),
@@ -79,18 +83,18 @@ async fn runs(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
 /// Waits a moment for the other voters. One or two voters cannot restart without a pause.
 async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
     let (world, since_us) = (run.world(), run.world().clock_us());
-    for _ in 0..HEAR_LOOKS {
-        let voters = Vec::from_iter(world.newest().voters().map(|(voter, _)| voter));
+    for _ in 0..HEAR_POLLS {
+        let voters = Vec::from_iter(world.latest_state().voters().map(|(voter, _)| voter));
         let stays = |other: &&u32| {
             **other != node
                 && world.node_state(**other) == "online"
                 && world.caught_up(**other)
-                && world.is_heard_since(**other, since_us)
+                && world.seen_since(**other, since_us)
         };
         if voters.len() < 3 || voters.iter().filter(stays).count() > voters.len() / 2 {
             return Ok(());
         }
-        world.pause(LOOK_MS).await;
+        world.sleep(POLL_MS).await;
     }
     Err(JobError::Declined("the other voters that answer are no majority".to_owned()))
 }
@@ -98,19 +102,19 @@ async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
 /// The version that runs afterwards. A master that stops hands its place over by itself.
 async fn restart(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
     let (world, term) = (run.world(), run.world().master().1);
-    let began_us = run.decided(&format!("began {node}"), async { Ok(world.clock_us()) }).await?;
+    let began_us = run.memoize(&format!("began {node}"), async { Ok(world.clock_us()) }).await?;
     let timeout_s = run.int("timeout_s").map_or(300, i64::unsigned_abs);
     while world.master().1 == term && world.clock_us() < began_us + timeout_s * 1_000_000 {
-        run.to_stop().map_or(Ok(()), Err)?;
-        match world.life(node, String::new()).await.filter(|life| life.is_ready) {
+        run.stop_reason().map_or(Ok(()), Err)?;
+        match world.daemon_instance(node, String::new()).await.filter(|life| life.is_ready) {
             Some(life) if life.run != old => return Ok(life.version),
             Some(life) => {
                 check_majority(run, node).await?;
-                world.life(node, life.run).await;
+                world.daemon_instance(node, life.run).await;
             }
             None => {}
         }
-        world.pause(LOOK_MS).await;
+        world.sleep(POLL_MS).await;
     }
     Err(JobError::Failed(format!("it is not ready after {timeout_s} s; see its journal")))
 }

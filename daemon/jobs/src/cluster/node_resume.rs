@@ -1,7 +1,7 @@
 //! `node_resume`: lets nodes run commands again.
 
 use crate::cluster::node_suspend::set_suspended;
-use crate::cluster::seats;
+use crate::cluster::quorum;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param};
@@ -15,10 +15,10 @@ pub(crate) static JOB: Job = Job {
                       still are.",
         params: &[Param {
             about: "which nodes: ids, names, `label=value`, `group:g`, `all`",
-            ..seats::ONE
+            ..quorum::ONE
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": "all"}"#],
-        locks: seats::lock,
+        locks: quorum::lock,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_resume(run)),

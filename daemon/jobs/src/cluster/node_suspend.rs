@@ -1,6 +1,6 @@
 //! `node_suspend`: keeps commands away from nodes.
 
-use crate::cluster::seats;
+use crate::cluster::quorum;
 use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -18,10 +18,10 @@ pub(crate) static JOB: Job = Job {
                       that run there run on. Returns `{suspended: [node]}`, all nodes that are.",
         params: &[Param {
             about: "which nodes: ids, names, `label=value`, `group:g`, `all`",
-            ..seats::ONE
+            ..quorum::ONE
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": ["n12", "rack=b"]}"#],
-        locks: seats::lock,
+        locks: quorum::lock,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_suspend(run)),

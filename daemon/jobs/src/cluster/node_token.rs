@@ -1,10 +1,10 @@
 //! `node_token`: makes a token with which one node may join.
 
-use crate::cluster::seats;
+use crate::cluster::quorum;
 use crate::error::within;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::member::JoinToken;
 use tiebeam_core::path::path;
 use tiebeam_core::proposal::Write;
@@ -34,9 +34,17 @@ pub(crate) static JOB: Job = Job {
                       cluster's authority, so that the node knows whom it joins. The node joins \
                       as a job `node_add` of yours.",
         params: &[
-            Param::may("role", Type::Line, "voter or learner; else voter up to 3, then learner"),
-            Param::may("ttl_s", Type::Int, "seconds it is good, at most 604800; 3600"),
-            Param::may("nid", Type::Int, "the id that the node must have; any if not given"),
+            Param::optional(
+                "role",
+                ParamType::Line,
+                "voter or learner; else voter up to 3, then learner",
+            ),
+            Param::optional("ttl_s", ParamType::Int, "seconds it is good, at most 604800; 3600"),
+            Param::optional(
+                "nid",
+                ParamType::Int,
+                "the id that the node must have; any if not given",
+            ),
         ],
         examples: &[r#"{}"#, r#"{"nid": 14, "role": "learner", "ttl_s": 600}"#],
         precheck: check,
@@ -47,8 +55,8 @@ pub(crate) static JOB: Job = Job {
 
 fn check(params: &Params) -> Result<(), RpcError> {
     within(params, "ttl_s", 1..=TTL_S_MAX.cast_signed())?;
-    within(params, "nid", 1..=seats::NODE_ID_MAX)?;
-    seats::check_entry(params)
+    within(params, "nid", 1..=quorum::NODE_ID_MAX)?;
+    quorum::check_entry(params)
 }
 
 async fn node_token(run: Run) -> Result<Value, JobError> {

@@ -1,12 +1,12 @@
 //! `node_wait_offline`: waits until nodes are offline.
 
 use crate::cluster::node_wait_ready::{PARAMS, wait};
-use crate::cluster::seats;
+use crate::cluster::quorum;
 use crate::error::within;
 use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Way};
+use tiebeam_core::declaration::{Declaration, ExecutionMode};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
         description: "A node is offline when the master has heard nothing of it for one election \
                       timeout. Returns `{offline: [node], pending: [node]}`; if a node still \
                       answers after `timeout` seconds, the outcome is timeout.",
-        way: Way::Long,
+        way: ExecutionMode::Long,
         params: PARAMS,
         examples: &[r#"{"nids": 13}"#, r#"{"nids": ["n13"], "timeout": 5}"#],
         deadline_s: Some(3700),
@@ -27,6 +27,6 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn node_wait_offline(run: Run) -> Result<Value, JobError> {
-    seats::hear(&run, &select::find_nodes(&run, "nids")?).await;
+    quorum::await_contact(&run, &select::find_nodes(&run, "nids")?).await;
     wait(&run, "offline", |run, node| run.world().node_state(node) == "offline").await
 }

@@ -5,18 +5,22 @@ use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, Type, Way};
+use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType};
 use tiebeam_proto::Outcome;
 
 /// Milliseconds between two looks.
-const LOOK_EVERY_MS: u64 = 200;
+const POLL_EVERY_MS: u64 = 200;
 /// Seconds to wait, if the caller does not say.
 const TIMEOUT_S: u64 = 60;
 
 /// What both jobs take.
 pub(crate) const PARAMS: &[Param] = &[
-    Param::must("nids", Type::Nodes, "which nodes: ids, names, `label=value`, `group:g`, `all`"),
-    Param::may("timeout", Type::Int, "seconds, 1 to 3600; 60"),
+    Param::mandatory(
+        "nids",
+        ParamType::Nodes,
+        "which nodes: ids, names, `label=value`, `group:g`, `all`",
+    ),
+    Param::optional("timeout", ParamType::Int, "seconds, 1 to 3600; 60"),
 ];
 
 pub(crate) static JOB: Job = Job {
@@ -28,7 +32,7 @@ pub(crate) static JOB: Job = Job {
                       the seat that its role says: a voter votes. Returns `{ready: [node], \
                       pending: [node]}`; if a node is not ready after `timeout` seconds, the \
                       outcome is timeout.",
-        way: Way::Long,
+        way: ExecutionMode::Long,
         params: PARAMS,
         examples: &[r#"{"nids": "all"}"#, r#"{"nids": [11, 12], "timeout": 5}"#],
         deadline_s: Some(3700),
@@ -43,7 +47,7 @@ async fn node_wait_ready(run: Run) -> Result<Value, JobError> {
 }
 
 fn is_ready(run: &Run, node: u32) -> bool {
-    let state = run.world().newest();
+    let state = run.world().latest_state();
     let votes = state.members.get(&node).is_some_and(|member| member.voter);
     let role = state.config.value(&State::node_path(node).child("role"));
     run.world().node_state(node) == "online"
@@ -59,12 +63,12 @@ pub(crate) async fn wait(
 ) -> Result<Value, JobError> {
     let nodes = select::find_nodes(run, "nids")?;
     let timeout_s = run.int("timeout").and_then(|timeout| u64::try_from(timeout).ok());
-    let looks = timeout_s.unwrap_or(TIMEOUT_S).saturating_mul(1000) / LOOK_EVERY_MS;
+    let looks = timeout_s.unwrap_or(TIMEOUT_S).saturating_mul(1000) / POLL_EVERY_MS;
     for _ in 0..looks {
         if nodes.iter().all(|node| is_so(run, *node)) {
             break;
         }
-        run.world().pause(LOOK_EVERY_MS).await;
+        run.world().sleep(POLL_EVERY_MS).await;
     }
     let (done, pending): (Vec<u32>, Vec<u32>) = nodes.iter().partition(|node| is_so(run, **node));
     let output = json!({word: done, "pending": pending});

@@ -4,7 +4,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::Path;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::tree::Node;
 
 /// Values that are told in one answer; it is kept in the history, so it has a bound.
@@ -18,7 +18,11 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{path: {revision, job, user, time}}` for each value at or below \
                       `path`. A value of revision 1 was made by `init` and has no job; of a \
                       revision that the history no longer keeps, only the number is known.",
-        params: &[Param::must("path", Type::Path, "what: app/web; the empty text for everything")],
+        params: &[Param::mandatory(
+            "path",
+            ParamType::Path,
+            "what: app/web; the empty text for everything",
+        )],
         examples: &[r#"{"path": "app/web"}"#, r#"{"path": "users/alice"}"#],
         ..Declaration::READ
     },

@@ -3,7 +3,7 @@
 use crate::configuration::app_section::{expect_revision, only_app, write_lock};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,8 +16,8 @@ pub(crate) static JOB: Job = Job {
                       or below the path was in that revision. config_rollback brings back what \
                       was removed, except secrets. Returns the diff.",
         params: &[
-            Param::must("path", Type::Path, "what, below `app`: app/web/port"),
-            Param::may("expect_revision", Type::Int, "revision of the last change there"),
+            Param::mandatory("path", ParamType::Path, "what, below `app`: app/web/port"),
+            Param::optional("expect_revision", ParamType::Int, "revision of the last change there"),
         ],
         examples: &[r#"{"path": "app/web/port"}"#],
         locks: write_lock,

@@ -5,7 +5,7 @@ use crate::configuration::app_section::commitment;
 use crate::error::within;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::{Path, Tree, diff, tree};
 
 pub(crate) static JOB: Job = Job {
@@ -17,8 +17,8 @@ pub(crate) static JOB: Job = Job {
                       to revision `to`; `op` is add, remove or replace. A map that appears or \
                       goes is one line. A secret shows as its commitment.",
         params: &[
-            Param::must("from", Type::Int, "the earlier revision"),
-            Param::may("to", Type::Int, "the later revision; the newest if not given"),
+            Param::mandatory("from", ParamType::Int, "the earlier revision"),
+            Param::optional("to", ParamType::Int, "the later revision; the newest if not given"),
         ],
         examples: &[r#"{"from": 17}"#, r#"{"from": 17, "to": 20}"#],
         precheck: |params| {

@@ -3,7 +3,7 @@
 use crate::error::within;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::{Path, Tree};
 
 pub(crate) static JOB: Job = Job {
@@ -16,8 +16,8 @@ pub(crate) static JOB: Job = Job {
                       commitment that changes when the secret does and tells nothing else. \
                       Password hashes are not in the configuration.",
         params: &[
-            Param::may("path", Type::Path, "what: app/web; everything if not given"),
-            Param::may("revision", Type::Int, "a kept revision; the newest if not given"),
+            Param::optional("path", ParamType::Path, "what: app/web; everything if not given"),
+            Param::optional("revision", ParamType::Int, "a kept revision; the newest if not given"),
         ],
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],
         precheck: |params| within(params, "revision", 1..=i64::MAX),

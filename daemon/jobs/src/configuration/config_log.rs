@@ -5,7 +5,7 @@ use crate::reader::{ChangeQuery, Coverage, HistoryReader};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::{Path, State};
 use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
 use tiebeam_proto::timeline::rows;
@@ -24,11 +24,15 @@ pub(crate) static JOB: Job = Job {
                       made. job_info of a line's `job` shows the whole record, config_diff the \
                       whole change.",
         params: &[
-            Param::may("path", Type::Path, "only changes of this part: app/web"),
-            Param::may("since", Type::IntOrLine, "the earliest revision or RFC 3339 time"),
-            Param::may("limit", Type::Int, "lines at most, 1 to 1000; 50 if not given"),
-            Param::may("values", Type::Bool, "a summary has old and new values; false"),
-            Param::may("before", Type::Int, "only revisions below this one"),
+            Param::optional("path", ParamType::Path, "only changes of this part: app/web"),
+            Param::optional(
+                "since",
+                ParamType::IntOrLine,
+                "the earliest revision or RFC 3339 time",
+            ),
+            Param::optional("limit", ParamType::Int, "lines at most, 1 to 1000; 50 if not given"),
+            Param::optional("values", ParamType::Bool, "a summary has old and new values; false"),
+            Param::optional("before", ParamType::Int, "only revisions below this one"),
         ],
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check,

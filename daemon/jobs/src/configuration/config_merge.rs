@@ -6,7 +6,7 @@ use crate::configuration::app_section::{
 use crate::error::invalid;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::{Path, tree};
 use tiebeam_proto::RpcError;
 
@@ -22,10 +22,22 @@ pub(crate) static JOB: Job = Job {
                       keep` a null is a value like any other, as in a file that somebody \
                       imports. Returns the diff.",
         params: &[
-            Param::must("path", Type::Path, "where, below `app`: app/web"),
-            Param::must("value", Type::Dict, "the map to merge; null as a value removes the key"),
-            Param::may("expect_revision", Type::Int, "revision of the last change there; 0: none"),
-            Param::may("nulls", Type::Line, "remove: null removes the key; keep: it is a value"),
+            Param::mandatory("path", ParamType::Path, "where, below `app`: app/web"),
+            Param::mandatory(
+                "value",
+                ParamType::Dict,
+                "the map to merge; null as a value removes the key",
+            ),
+            Param::optional(
+                "expect_revision",
+                ParamType::Int,
+                "revision of the last change there; 0: none",
+            ),
+            Param::optional(
+                "nulls",
+                ParamType::Line,
+                "remove: null removes the key; keep: it is a value",
+            ),
         ],
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],
         locks: write_lock,

@@ -3,11 +3,11 @@
 //! Users, rights and secrets do not come back with it as they were: see [`rollback`].
 
 use super::rollback::{self, SECTIONS, denied};
-use crate::configuration::restore;
+use crate::configuration::rollback_rules;
 use crate::error::{invalid, within};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::schema::{DEVICE_SECTIONS, SITE_SECTIONS};
@@ -27,8 +27,16 @@ pub(crate) static JOB: Job = Job {
                       caller may use that section's jobs. What was left out is in the warnings. \
                       Use dry_run to see the diff first. Returns the diff.",
         params: &[
-            Param::must("revision", Type::Int, "the revision to go back to; config_log lists them"),
-            Param::may("path", Type::Path, "only this part: app/web, users/alice, settings"),
+            Param::mandatory(
+                "revision",
+                ParamType::Int,
+                "the revision to go back to; config_log lists them",
+            ),
+            Param::optional(
+                "path",
+                ParamType::Path,
+                "only this part: app/web, users/alice, settings",
+            ),
         ],
         examples: &[r#"{"revision": 17, "path": "app/web"}"#, r#"{"revision": 17}"#],
         locks,
@@ -66,7 +74,7 @@ fn check(params: &Params) -> Result<(), RpcError> {
         (section, _) if SITE_SECTIONS.contains(&section) => {
             Err(invalid("path", format!("{section} is not rolled back; use its own jobs")))
         }
-        ("ssl", Some(name)) if restore::CERTIFICATE.contains(&&**name) => {
+        ("ssl", Some(name)) if rollback_rules::CERTIFICATE.contains(&&**name) => {
             let error = invalid("path", "a certificate is rolled back with all of `ssl`");
             Err(error.hint("use cert_update to put another certificate in place"))
         }

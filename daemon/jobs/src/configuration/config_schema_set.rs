@@ -4,7 +4,7 @@ use crate::configuration::app_section::{child, only_app};
 use crate::error::invalid;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::tree::sealed_digest;
@@ -26,8 +26,12 @@ pub(crate) static JOB: Job = Job {
                       value: take it out with config_delete, mark the place, then set a new \
                       secret. Returns the diff.",
         params: &[
-            Param::must("path", Type::Path, "where, below `app`: app/web"),
-            Param::must("schema", Type::Object, "a JSON Schema; null removes the one there is"),
+            Param::mandatory("path", ParamType::Path, "where, below `app`: app/web"),
+            Param::mandatory(
+                "schema",
+                ParamType::Object,
+                "a JSON Schema; null removes the one there is",
+            ),
         ],
         examples: &[
             r#"{"path": "app/web", "schema": {"type": "object", "properties":

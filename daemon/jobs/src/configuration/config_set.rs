@@ -5,7 +5,7 @@ use crate::configuration::app_section::{
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -18,9 +18,17 @@ pub(crate) static JOB: Job = Job {
                       marks as secret is sealed; a secret that is given as its commitment, as \
                       config_get shows it, stays as it is. Returns the diff.",
         params: &[
-            Param::must("path", Type::Path, "where, below `app`: app/web/port"),
-            Param::must("value", Type::Object, "any value: 80, true, a text, a list or a map"),
-            Param::may("expect_revision", Type::Int, "revision of the last change there; 0: none"),
+            Param::mandatory("path", ParamType::Path, "where, below `app`: app/web/port"),
+            Param::mandatory(
+                "value",
+                ParamType::Object,
+                "any value: 80, true, a text, a list or a map",
+            ),
+            Param::optional(
+                "expect_revision",
+                ParamType::Int,
+                "revision of the last change there; 0: none",
+            ),
         ],
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
         locks: write_lock,

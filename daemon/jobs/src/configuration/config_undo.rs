@@ -2,12 +2,12 @@
 
 use super::config_get::values_at;
 use super::rollback::{self, SECTIONS, denied};
-use crate::configuration::restore;
+use crate::configuration::rollback_rules;
 use crate::error::within;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::{Path, diff, level};
@@ -23,7 +23,11 @@ pub(crate) static JOB: Job = Job {
                       Never brought back is what config_rollback never brings back; the warnings \
                       name it. Nodes and the cluster's identity are not touched. Use dry_run to \
                       see the diff first. Returns the diff.",
-        params: &[Param::must("revision", Type::Int, "the revision; config_log lists them")],
+        params: &[Param::mandatory(
+            "revision",
+            ParamType::Int,
+            "the revision; config_log lists them",
+        )],
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| SECTIONS.iter().map(|(section, _)| Lock::write(section)).collect(),
         precheck: |params| within(params, "revision", 1..=i64::MAX),
@@ -68,7 +72,7 @@ fn places(changes: &[Change]) -> Vec<Path> {
         let names: Vec<_> = at.names().collect();
         match (at.section(), names.get(1)) {
             ("users", Some(name)) => path(&["users", name]),
-            ("ssl", Some(name)) if restore::CERTIFICATE.contains(&&**name) => path(&["ssl"]),
+            ("ssl", Some(name)) if rollback_rules::CERTIFICATE.contains(&&**name) => path(&["ssl"]),
             _ => at.clone(),
         }
     };

@@ -5,7 +5,7 @@ use crate::select;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type, Way};
+use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType};
 use tiebeam_proto::Outcome;
 
 pub(crate) static JOB: Job = Job {
@@ -17,11 +17,15 @@ pub(crate) static JOB: Job = Job {
                       `config/cluster.yaml`. This waits for the file: for programs that read it. \
                       Returns `{published: [node], pending: [node]}`; if a node has not published \
                       the revision after `timeout_s`, the outcome is timeout.",
-        way: Way::Long,
+        way: ExecutionMode::Long,
         params: &[
-            Param::must("revision", Type::Int, "the revision, as result_revision gave it"),
-            Param::may("nodes", Type::Nodes, "which nodes; all if not given"),
-            Param::may("timeout_s", Type::Int, "seconds, 1 to 3600; 30 if not given"),
+            Param::mandatory(
+                "revision",
+                ParamType::Int,
+                "the revision, as result_revision gave it",
+            ),
+            Param::optional("nodes", ParamType::Nodes, "which nodes; all if not given"),
+            Param::optional("timeout_s", ParamType::Int, "seconds, 1 to 3600; 30 if not given"),
         ],
         examples: &[r#"{"revision": 18}"#, r#"{"revision": 18, "nodes": [11], "timeout_s": 5}"#],
         deadline_s: Some(3700),

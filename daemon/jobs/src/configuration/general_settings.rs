@@ -3,7 +3,7 @@
 use crate::error::invalid;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::settings::{Setting, SettingError};
 use tiebeam_proto::RpcError;
@@ -17,7 +17,11 @@ pub(crate) static JOB: Job = Job {
                       default. All or none: one wrong key or value refuses the call and is named. \
                       settings_list shows every setting with its type, bounds and default. Takes \
                       effect on every node without a restart. Returns the diff.",
-        params: &[Param::must("changes", Type::Dict, "what: {jobs: {commit_wait_ms: 500}}")],
+        params: &[Param::mandatory(
+            "changes",
+            ParamType::Dict,
+            "what: {jobs: {commit_wait_ms: 500}}",
+        )],
         examples: &[
             r#"{"changes": {"jobs": {"commit_wait_ms": 500, "deadline_s": 120}}}"#,
             r#"{"changes": {"jobs": {"commit_wait_ms": null}}}"#,

@@ -14,6 +14,6 @@ pub mod config_set;
 pub mod config_undo;
 pub mod config_wait;
 pub mod general_settings;
-mod restore;
 mod rollback;
+mod rollback_rules;
 pub mod settings_list;

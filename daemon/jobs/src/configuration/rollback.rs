@@ -1,11 +1,11 @@
 //! Writing what `config_rollback` and `config_undo` bring back, section by section.
 //!
-//! What may come back is decided in [`crate::configuration::restore`]; here it goes into the draft,
+//! What may come back is decided in [`crate::configuration::rollback_rules`]; here it goes into the draft,
 //! as one value per part, and only where it differs from what is there.
 
 use crate::configuration::app_section::{secret_places, value_at, without};
 use crate::configuration::config_schema_set::clear_secrets;
-use crate::configuration::restore;
+use crate::configuration::rollback_rules;
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::declaration::Params;
@@ -30,7 +30,7 @@ pub(crate) fn denied(run: &Run, jobs: &[&str]) -> Option<String> {
     jobs.iter().find_map(|name| {
         let declaration = &crate::find(name)?.declaration;
         let needs = crate::needs(declaration, &Params::new());
-        let denied = run.state().may(run.caller(), &needs).err()?;
+        let denied = run.state().authorize(run.caller(), &needs).err()?;
         Some(format!("{name}: {denied}"))
     })
 }
@@ -71,13 +71,13 @@ pub(crate) fn section(
     let now = now.as_ref();
     let restored = match at.section() {
         "users" => return all_users(run, at, then, now, left_out),
-        "ssl" if at.depth() == 1 => restore::ssl(at, then, now, left_out),
+        "ssl" if at.depth() == 1 => rollback_rules::ssl(at, then, now, left_out),
         "app" => {
-            let restored = restore::value(at, then, now, left_out);
+            let restored = rollback_rules::value(at, then, now, left_out);
             let restored = restored.and_then(|value| hide_secrets(run, at, value, left_out));
             if at.depth() == 1 { restored.or_else(|| Some(json!({}))) } else { restored }
         }
-        _ => restore::value(at, then, now, left_out),
+        _ => rollback_rules::value(at, then, now, left_out),
     };
     match restored {
         Some(value) if now != Some(&value) => run.set(at, value),
@@ -120,7 +120,7 @@ fn all_users(
     }
     for (name, then) in &then {
         let at = path(&["users", name]);
-        let restored = restore::user(&at, then, now.get(name), left_out);
+        let restored = rollback_rules::user(&at, then, now.get(name), left_out);
         if restored.as_ref() == now.get(name) {
             continue;
         }

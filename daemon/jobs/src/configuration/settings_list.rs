@@ -4,7 +4,7 @@ use crate::error::invalid;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::settings::SETTINGS;
 use tiebeam_proto::RpcError;
 
@@ -16,7 +16,11 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{section: {key: {value, default, type, allowed, description}}}`. \
                       general_settings changes them. Settings of one node, such as the address \
                       it listens on, are in that node's own file.",
-        params: &[Param::may("sections", Type::Lines, "only these sections: [jobs, ssl]")],
+        params: &[Param::optional(
+            "sections",
+            ParamType::Lines,
+            "only these sections: [jobs, ssl]",
+        )],
         examples: &["{}", r#"{"sections": ["jobs"]}"#],
         precheck: check,
         ..Declaration::READ

@@ -1,6 +1,6 @@
 //! The last act and the advice in the rows of `device_status`.
 
-use super::act::call::Call;
+use super::act::params::ActParams;
 use super::act::too_often;
 use super::rights::Rights;
 use super::survey;
@@ -15,7 +15,7 @@ use tiebeam_core::declaration::{Params, Principal};
 use tiebeam_devices::advice::Rule;
 use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Device;
-use tiebeam_devices::order::Survey;
+use tiebeam_devices::probe_protocol::Survey;
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::table::Query;
 use tiebeam_proto::{Outcome, RpcError};
@@ -24,7 +24,7 @@ use tiebeam_proto::{Outcome, RpcError};
 const JUST_READ_S: u64 = 30;
 
 /// The call that a rule advises for a device, if the rule names a job.
-pub(super) fn call_of(rule: &Rule, device: &str) -> Result<Option<(Call, Params)>, RpcError> {
+pub(super) fn call_of(rule: &Rule, device: &str) -> Result<Option<(ActParams, Params)>, RpcError> {
     let Some(job) = &rule.job else { return Ok(None) };
     let job = crate::find(job).filter(|job| job.declaration.previews);
     let job = job
@@ -37,7 +37,7 @@ pub(super) fn call_of(rule: &Rule, device: &str) -> Result<Option<(Call, Params)
     if let Some(is_on) = params.get("to").and_then(Value::as_bool) {
         params.insert("to".to_owned(), json!(if is_on { "on" } else { "off" }));
     }
-    Ok(Some((Call::read(&check_params(&job.declaration, &params)?)?, params)))
+    Ok(Some((ActParams::read(&check_params(&job.declaration, &params)?)?, params)))
 }
 
 /// The checks that rules ask about.
@@ -49,11 +49,11 @@ pub(super) fn checks(rules: &[Rule]) -> Vec<Check> {
 pub(super) async fn followed(
     run: &Run,
     registry: &Registry,
-    call: &Call,
+    call: &ActParams,
     device: &Device,
 ) -> Option<String> {
     let rules = registry.rules();
-    let is_same = |(own, _): (Call, Params)| (own.job, &own.word) == (call.job, &call.word);
+    let is_same = |(own, _): (ActParams, Params)| (own.job, &own.word) == (call.job, &call.word);
     let advises =
         |rule: &Rule| call_of(rule, &device.target.name).ok().flatten().is_some_and(is_same);
     if !rules.iter().any(advises) {

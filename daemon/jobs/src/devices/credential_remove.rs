@@ -1,10 +1,10 @@
 //! `credential_remove`: forgets a login.
 
 use super::edit::{self, Edited};
-use super::given;
+use super::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::path::path;
 use tiebeam_devices::registry::{Registry, find};
 use tiebeam_proto::RpcError;
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Forget a login for BMCs, ssh or programs",
         description: "A credential that a device, profile or program names is not removed. No \
                       rollback brings a secret back.",
-        params: &[Param::must("name", Type::Line, "its name")],
+        params: &[Param::mandatory("name", ParamType::Line, "its name")],
         examples: &[r#"{"name": "bmc-old"}"#],
         state_check: |state, _, params| edit::check(state, params, remove),
         ..edit::DECLARATION
@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn remove(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let name = given::text(params, "name");
+    let name = params::text(params, "name");
     find(&registry.credentials, ("name", "credential"), name)?;
     registry.credentials.remove(name);
     edit::check_unused(registry).and(Ok(Edited::of([name])))
@@ -33,6 +33,6 @@ fn remove(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> 
 
 async fn credential_remove(run: Run) -> Result<Value, JobError> {
     edit::plan(&run, remove)?;
-    run.remove(&path(&["credentials", given::text(run.params(), "name")]))?;
+    run.remove(&path(&["credentials", params::text(run.params(), "name")]))?;
     Ok(Value::Null)
 }

@@ -1,13 +1,13 @@
 //! `credential_set`: stores a login for BMCs, ssh or programs.
 
 use super::edit::{self, Edited};
-use super::given;
+use super::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
 use tiebeam_core::path::path;
 use tiebeam_devices::entry::check_name;
-use tiebeam_devices::order::Login;
+use tiebeam_devices::probe_protocol::DeviceCredential;
 use tiebeam_devices::registry::Registry;
 use tiebeam_proto::RpcError;
 
@@ -23,11 +23,15 @@ pub(crate) static JOB: Job = Job {
                       Members try a credential that was set anew at once, also on BMCs that \
                       denied the old one.",
         params: &[
-            Param::must("name", Type::Line, "the name that devices and profiles use"),
-            Param::must("user", Type::Line, "the user on the BMC or device"),
-            Param::must("secret", Type::Text, "a password, or a private key for ssh")
+            Param::mandatory("name", ParamType::Line, "the name that devices and profiles use"),
+            Param::mandatory("user", ParamType::Line, "the user on the BMC or device"),
+            Param::mandatory("secret", ParamType::Text, "a password, or a private key for ssh")
                 .secret(Secrecy::Password),
-            Param::may("ipmi", Type::Bool, "allow IPMI, where passwords can be guessed; false"),
+            Param::optional(
+                "ipmi",
+                ParamType::Bool,
+                "allow IPMI, where passwords can be guessed; false",
+            ),
         ],
         examples: &[r#"{"name": "bmc-old", "user": "ops", "secret": "wonderland-9"}"#],
         state_check: |state, _, params| edit::check(state, params, set),
@@ -37,7 +41,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let [name, user, secret] = ["name", "user", "secret"].map(|key| given::text(params, key));
+    let [name, user, secret] = ["name", "user", "secret"].map(|key| params::text(params, key));
     let ipmi = params.get("ipmi") == Some(&Value::Bool(true));
     check_name("name", name)?;
     if user.is_empty() || user.contains(':') || (ipmi && user.len() > IPMI_BYTES_MAX.0) {
@@ -49,13 +53,15 @@ fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
     if secret.is_empty() || (ipmi && secret.len() > IPMI_BYTES_MAX.1) {
         return Err(RpcError::invalid("secret", "give one, for IPMI of 20 bytes at most"));
     }
-    registry.credentials.insert(name.to_owned(), Login { ipmi, ..Login::default() });
+    registry
+        .credentials
+        .insert(name.to_owned(), DeviceCredential { ipmi, ..DeviceCredential::default() });
     Ok(Edited::of([name]))
 }
 
 async fn credential_set(run: Run) -> Result<Value, JobError> {
     edit::plan(&run, set)?;
-    let at = path(&["credentials", given::text(run.params(), "name")]);
+    let at = path(&["credentials", params::text(run.params(), "name")]);
     run.set(&at, json!({"user": run.text("user"), "ipmi": run.flag("ipmi", false)}))?;
     run.set_secret(&at.child("secret"), &json!(run.text("secret")))?;
     Ok(Value::Null)

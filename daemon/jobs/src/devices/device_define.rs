@@ -1,17 +1,18 @@
 //! `device_define`: stores a profile, a program or a rule of advice.
 
 use super::edit::{self, Edited};
-use super::{advice, given};
+use super::{advice, params};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_devices::advice::Rule;
 use tiebeam_devices::entry::check_name;
 use tiebeam_devices::registry::{Registry, STRING_FIELDS, numbers_as_texts};
 use tiebeam_proto::RpcError;
 
 /// The parameter that says which kind of definition is meant.
-pub(super) const WHAT: Param = Param::must("what", Type::Line, "profile, program or advice");
+pub(super) const WHAT: Param =
+    Param::mandatory("what", ParamType::Line, "profile, program or advice");
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -24,8 +25,8 @@ pub(crate) static JOB: Job = Job {
                       `acts` a task of device_run. Advice is `{when, do, with}` or `{when, say}`.",
         params: &[
             WHAT,
-            Param::must("name", Type::Line, "letters, digits, `-` and `_`"),
-            Param::must("as", Type::Dict, "the fields").strings_at(&STRING_FIELDS),
+            Param::mandatory("name", ParamType::Line, "letters, digits, `-` and `_`"),
+            Param::mandatory("as", ParamType::Dict, "the fields").strings_at(&STRING_FIELDS),
         ],
         examples: &[
             r#"{"what": "profile", "name": "r750", "as": {"ssh": {"user": "root"}}}"#,
@@ -39,7 +40,7 @@ pub(crate) static JOB: Job = Job {
 
 /// The section that `what` names.
 pub(super) fn section(params: &Params) -> Result<&'static str, RpcError> {
-    match given::text(params, "what") {
+    match params::text(params, "what") {
         "profile" => Ok("profiles"),
         "advice" => Ok("advice"),
         "program" => Ok("programs"),
@@ -52,7 +53,7 @@ async fn device_define(run: Run) -> Result<Value, JobError> {
 }
 
 fn define(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let name = given::text(params, "name");
+    let name = params::text(params, "name");
     check_name("name", name)?;
     let mut fields = params.get("as").cloned().unwrap_or_default();
     numbers_as_texts(&mut fields);

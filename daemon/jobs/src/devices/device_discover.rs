@@ -1,19 +1,19 @@
 //! `device_discover`: finds Redfish BMCs among addresses.
 
-use super::tally::Tally;
-use super::{given, register, survey};
+use super::summary::ResultSummary;
+use super::{params, register, survey};
 use crate::error::within;
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::{State, level};
 use tiebeam_devices::address::{self, Address};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::{Bmc, Device, Protocol, Target};
-use tiebeam_devices::order::{Finding, Question, Survey, System};
+use tiebeam_devices::entry::{Bmc, Device, ProbeTarget, Protocol};
+use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, System};
 use tiebeam_devices::registry::{Registry, find};
 use tiebeam_proto::RpcError;
 
@@ -32,18 +32,30 @@ pub(crate) static JOB: Job = Job {
                       `{found, refused, changed, silent, failed, why, summary}`, and `systems` \
                       with a row for each computer.",
         params: &[
-            Param::must(
+            Param::mandatory(
                 "addresses",
-                Type::Lines,
+                ParamType::Lines,
                 "10.2.0.0/24, 10.2.0.[1-40], names; 4096 at most",
             ),
-            Param::must("credentials", Type::Lines, "up to three, in the order to try"),
-            Param::may("add", Type::Bool, "register the new machines, with their pins; false"),
-            Param::may("profile", Type::Line, "the profile of what is added"),
-            Param::may("names", Type::Line, "their names, with {ip} or {serial}; bmc-{ip}"),
-            Param::may("port", Type::Int, "for addresses that name none; 443"),
-            Param::may("at_once", Type::Int, "addresses at a time; 20"),
-            Param::may("via", Type::Nodes, "the members that reach the network; the master"),
+            Param::mandatory("credentials", ParamType::Lines, "up to three, in the order to try"),
+            Param::optional(
+                "add",
+                ParamType::Bool,
+                "register the new machines, with their pins; false",
+            ),
+            Param::optional("profile", ParamType::Line, "the profile of what is added"),
+            Param::optional(
+                "names",
+                ParamType::Line,
+                "their names, with {ip} or {serial}; bmc-{ip}",
+            ),
+            Param::optional("port", ParamType::Int, "for addresses that name none; 443"),
+            Param::optional("at_once", ParamType::Int, "addresses at a time; 20"),
+            Param::optional(
+                "via",
+                ParamType::Nodes,
+                "the members that reach the network; the master",
+            ),
         ],
         examples: &[r#"{"addresses": "127.0.0.[1-2]", "credentials": ["bmc-a"]}"#],
         precheck: |params| {
@@ -58,7 +70,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn addresses(params: &Params) -> Result<Vec<Address>, RpcError> {
-    let all = address::sweep(&given::texts(params, "addresses"));
+    let all = address::sweep(&params::texts(params, "addresses"));
     let all = all.map_err(|why| RpcError::invalid("addresses", why))?;
     let port = params.get("port").and_then(|port| u16::try_from(port.as_u64()?).ok());
     Ok(all.into_iter().map(|address| address.or_port(port)).collect())
@@ -66,17 +78,17 @@ fn addresses(params: &Params) -> Result<Vec<Address>, RpcError> {
 
 fn check(state: &State, params: &Params) -> Result<(), RpcError> {
     addresses(params)?;
-    let names = given::texts(params, "credentials");
+    let names = params::texts(params, "credentials");
     if !(1..=CREDENTIALS_MAX).contains(&names.len()) {
         return Err(RpcError::invalid("credentials", "name one to three: BMCs lock accounts"));
     }
     let Registry { credentials: stored, profiles, .. } = Registry::of(&state.config);
     params
         .get("profile")
-        .map(|_| find(&profiles, ("profile", "profile"), given::text(params, "profile")))
+        .map(|_| find(&profiles, ("profile", "profile"), params::text(params, "profile")))
         .transpose()?;
     match (
-        given::flag(params, "add"),
+        params::flag(params, "add"),
         ["profile", "names"].into_iter().find(|key| params.contains_key(*key)),
     ) {
         (true, _) if state.feature_level < level::FIRMWARE => {
@@ -93,7 +105,7 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
         return sweep(run).await;
     }
     // If the registry changes meanwhile, the function runs again, and sends no password again.
-    let mut output = run.decided("found", sweep(run.clone())).await?;
+    let mut output = run.memoize("found", sweep(run.clone())).await?;
     run.acquire(Lock::write("devices")).await?;
     register::add(&run, &mut output).and(Ok(output))
 }
@@ -103,7 +115,7 @@ async fn sweep(run: Run) -> Result<Value, JobError> {
     let devices = registered(&run, &registry).await?;
     let (addresses, credentials) = (addresses(run.params())?, run.texts("credentials"));
     let (count, logins) = (addresses.len(), registry.logins(&credentials));
-    let question = Question::Discover(credentials);
+    let question = SurveyKind::Discover(credentials);
     let base = Survey { question, logins, timeout_s: ONE_S, ..Survey::default() };
     let at_once = run.int("at_once").and_then(|number| number.try_into().ok()).unwrap_or(20);
     let looks = addresses.into_iter().map(|address| look(&run, &base, target(address, &devices)));
@@ -114,7 +126,7 @@ async fn sweep(run: Run) -> Result<Value, JobError> {
         let percent = u8::try_from(100 * findings.len() / count).unwrap_or(100);
         run.world().progress(percent, &format!("{} of {count} addresses", findings.len()));
     }
-    let (mut tally, mut rows) = (Tally::default(), Vec::new());
+    let (mut tally, mut rows) = (ResultSummary::default(), Vec::new());
     for (address, finding) in &findings {
         if !tally.note_misses(address, finding.misses()) {
             tally.note("found", address);
@@ -129,13 +141,16 @@ async fn sweep(run: Run) -> Result<Value, JobError> {
 /// The devices, and each once more for every IP address behind the name of its BMC: a
 /// sweep finds addresses.
 async fn registered(run: &Run, registry: &Registry) -> Result<Vec<Device>, JobError> {
-    let mut devices = given::devices(registry, &Params::new())?;
+    let mut devices = params::devices(registry, &Params::new())?;
     let bmc_as_host = |Device { entry, target }: &Device| {
         let (name, address) = (target.name.clone(), target.bmc.as_ref()?.address.clone());
-        Some(Device { entry: entry.clone(), target: Target { name, address, ..Target::default() } })
+        Some(Device {
+            entry: entry.clone(),
+            target: ProbeTarget { name, address, ..ProbeTarget::default() },
+        })
     };
     let hosts: Vec<Device> = devices.iter().filter_map(bmc_as_host).collect();
-    let base = Survey { question: Question::Machine, timeout_s: ONE_S, ..Survey::default() };
+    let base = Survey { question: SurveyKind::Machine, timeout_s: ONE_S, ..Survey::default() };
     for (name, found) in survey::devices(run, registry, &hosts, &base, &|_| Vec::new()).await {
         for ip in found.addresses {
             let mut device = registry.device(&name)?;
@@ -149,25 +164,26 @@ async fn registered(run: &Run, registry: &Registry) -> Result<Vec<Device>, JobEr
 async fn look(
     run: &Run,
     base: &Survey,
-    target: Target,
-) -> Result<BTreeMap<String, Finding>, JobError> {
+    target: ProbeTarget,
+) -> Result<BTreeMap<String, DeviceReport>, JobError> {
     let survey = Survey { targets: vec![(target, vec![Check::Bmc])], ..base.clone() };
-    survey::ask(run, &run.texts("via"), survey).await.map_err(|miss| JobError::Failed(miss.why))
+    survey::query(run, &run.texts("via"), survey).await.map_err(|miss| JobError::Failed(miss.why))
 }
 
 /// What is asked at an address. The pin of a device that is registered under that address holds.
-fn target(address: Address, devices: &[Device]) -> Target {
-    let mut target = Target { name: address.to_string(), ..Target::default() };
+fn target(address: Address, devices: &[Device]) -> ProbeTarget {
+    let mut target = ProbeTarget { name: address.to_string(), ..ProbeTarget::default() };
     let address = address.or_port(Some(Protocol::Redfish.port()));
-    let is_there = |known: &&Target| known.bmc.as_ref().is_some_and(|bmc| bmc.address == address);
+    let is_there =
+        |known: &&ProbeTarget| known.bmc.as_ref().is_some_and(|bmc| bmc.address == address);
     let mut known = devices.iter().map(|device| &device.target).filter(is_there);
     target.pins.bmc = known.find_map(|known| known.pins.bmc.clone());
-    Target { bmc: Some(Bmc { address, ..Bmc::default() }), ..target }
+    ProbeTarget { bmc: Some(Bmc { address, ..Bmc::default() }), ..target }
 }
 
-fn row(address: &str, finding: &Finding, system: &System, devices: &[Device]) -> Value {
+fn row(address: &str, finding: &DeviceReport, system: &System, devices: &[Device]) -> Value {
     let here = Address::parse(address).ok().map(|a| a.or_port(Some(Protocol::Redfish.port())));
-    let is_it = |known: &&Target| {
+    let is_it = |known: &&ProbeTarget| {
         let Some(bmc) = &known.bmc else { return false };
         // Many BMCs of one maker share a key, so the key alone names no device.
         let is_trusted = known.pins.bmc == finding.pins.bmc && known.is == system.is;

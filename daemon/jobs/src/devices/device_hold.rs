@@ -1,10 +1,10 @@
 //! `device_hold`: keeps the acts of all other users away from devices.
 
-use super::given::{self, DEVICES};
-use super::tally::Tally;
+use super::params::{self, DEVICES};
+use super::summary::ResultSummary;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
@@ -21,14 +21,14 @@ pub(crate) static JOB: Job = Job {
         summary: "Keep the acts of everybody else away from devices",
         description: "A job that runs begins no further rung. `force` does not pass a hold. \
                       Returns host lists: `{held, summary}`.",
-        params: &[DEVICES, Param::must("why", Type::Line, "for those who are declined")],
+        params: &[DEVICES, Param::mandatory("why", ParamType::Line, "for those who are declined")],
         examples: &[r#"{"devices": "n0017", "why": "on loan"}"#],
         locks: |_, _| vec![Lock::write("devices")],
-        precheck: |params| match given::text(params, "why").trim().len() {
+        precheck: |params| match params::text(params, "why").trim().len() {
             1..=HOLD_WHY_BYTES_MAX => Ok(()),
             _ => Err(RpcError::invalid("why", format!("give 1 to {HOLD_WHY_BYTES_MAX} bytes"))),
         },
-        state_check: given::check_devices,
+        state_check: params::check_devices,
         since_level: level::ACTS,
         ..Declaration::MODIFY
     },
@@ -37,10 +37,11 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_hold(run: Run) -> Result<Value, JobError> {
     run.revision_at(&path(&["devices"]));
-    let why = given::text(run.params(), "why").trim().to_owned();
+    let why = params::text(run.params(), "why").trim().to_owned();
     let (hold, mut tally) =
-        (Hold { by: run.caller().to_owned(), why, ..Hold::default() }, Tally::default());
-    for Device { target, .. } in given::devices(&Registry::of(&run.state().config), run.params())? {
+        (Hold { by: run.caller().to_owned(), why, ..Hold::default() }, ResultSummary::default());
+    for Device { target, .. } in params::devices(&Registry::of(&run.state().config), run.params())?
+    {
         let held = Hold::on(&run.state().config, &target.name);
         if let Some(other) = held.filter(|other| !other.admits(&hold.by, None)) {
             let name = target.name;

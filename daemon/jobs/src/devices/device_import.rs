@@ -1,11 +1,11 @@
 //! `device_import`: registers the machines of an inventory file.
 
 use super::edit::{self, Edited};
-use super::given;
+use super::params;
 use crate::Job;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_devices::hostlist::fold;
 use tiebeam_devices::inventory::{self, Inventory, fields::fill_in};
 use tiebeam_devices::registry::Registry;
@@ -23,20 +23,28 @@ pub(crate) static JOB: Job = Job {
                       warning says so. Returns host lists: `{added, changed, kept, summary}`. \
                       `tiebeam devices import FILE` also takes large files and other encodings.",
         params: &[
-            Param::may(
+            Param::optional(
                 "format",
-                Type::Line,
+                ParamType::Line,
                 "ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml; recognised",
             ),
-            Param::must("text", Type::Text, "the file's content: '{< FILE}' on the command line"),
-            Param::may("only", Type::Lines, "which of the file's devices, as in `devices`; all"),
-            Param::may("profile", Type::Line, "the profile of devices that have none"),
-            Param::may("groups", Type::Lines, "groups to add to each device"),
+            Param::mandatory(
+                "text",
+                ParamType::Text,
+                "the file's content: '{< FILE}' on the command line",
+            ),
+            Param::optional(
+                "only",
+                ParamType::Lines,
+                "which of the file's devices, as in `devices`; all",
+            ),
+            Param::optional("profile", ParamType::Line, "the profile of devices that have none"),
+            Param::optional("groups", ParamType::Lines, "groups to add to each device"),
         ],
         examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],
         // Inventories often have passwords, and the record keeps the parameters.
         conceal: |_, params| {
-            if inventory::may_hold_secret(given::text(params, "text")) {
+            if inventory::may_hold_secret(params::text(params, "text")) {
                 vec!["text"]
             } else {
                 vec![]
@@ -62,11 +70,11 @@ fn under_stored_name(known: &Selector<'_>, name: String, mut fields: Value) -> (
 fn add(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
     let format = params.get("format").and_then(Value::as_str);
     let Inventory { devices: mut listed, lines, mut warnings, .. } =
-        inventory::read(format, given::text(params, "text"))?;
+        inventory::read(format, params::text(params, "text"))?;
     if params.contains_key("only") {
         let mut selector = Selector::new(&listed);
         selector.field = "only";
-        let wanted = selector.choose(&given::texts(params, "only"))?;
+        let wanted = selector.choose(&params::texts(params, "only"))?;
         listed.retain(|name, _| wanted.contains(name));
     }
     let shared = json!({"profile": params.get("profile"), "groups": params.get("groups")});

@@ -1,11 +1,11 @@
 //! `device_list`: what the registry says, without a look at any machine.
 
-use super::given::{self, DEVICES_OR_ALL};
+use super::params::{self, DEVICES_OR_ALL};
 use super::rights::{self, LOOKERS};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::hostlist::fold;
@@ -17,14 +17,17 @@ pub(crate) static JOB: Job = Job {
         group: "devices",
         summary: "List the registered devices, or their groups",
         description: "Asks no machine. Returns `{columns, rows}` with flat rows.",
-        params: &[DEVICES_OR_ALL, Param::may("by", Type::Line, "device or group; device")],
+        params: &[
+            DEVICES_OR_ALL,
+            Param::optional("by", ParamType::Line, "device or group; device"),
+        ],
         groups: LOOKERS,
         examples: &["{}", r#"{"by": "group"}"#],
-        precheck: |params| match given::text(params, "by") {
+        precheck: |params| match params::text(params, "by") {
             "" | "device" | "group" => Ok(()),
             _ => Err(RpcError::invalid("by", "give device or group")),
         },
-        state_check: given::check_devices,
+        state_check: params::check_devices,
         scope: Some(rights::scope_of_look),
         since_level: level::DEVICES,
         ..Declaration::READ
@@ -33,7 +36,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_list(run: Run) -> Result<Value, JobError> {
-    let devices = given::devices(&rights::visible(&run.state(), run.principal()), run.params())?;
+    let devices = params::devices(&rights::visible(&run.state(), run.principal()), run.params())?;
     if run.text("by") == Some("group") {
         return Ok(groups(&devices));
     }

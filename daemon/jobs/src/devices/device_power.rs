@@ -1,10 +1,10 @@
 //! `device_power`: switches devices by their BMCs.
 
 use super::act;
-use super::act::call::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
-use super::given::DEVICES;
+use super::act::params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
+use super::params::DEVICES;
 use crate::Job;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -17,15 +17,15 @@ pub(crate) static JOB: Job = Job {
                       device_reboot. Returns `{device: {result, by, …}}`.",
         params: &[
             DEVICES,
-            Param::must("to", Type::Line, "on, off, soft_off, reset or cycle"),
+            Param::mandatory("to", ParamType::Line, "on, off, soft_off, reset or cycle"),
             BATCH,
             STOP_AFTER_FAILURES,
             BUSY,
             FORCE,
         ],
         examples: &[r#"{"devices": "n0300", "to": "on"}"#],
-        scope: Some(|state, caller, params| call::scope("device_power", state, caller, params)),
-        ..call::DECLARATION
+        scope: Some(|state, caller, params| params::scope("device_power", state, caller, params)),
+        ..params::DECLARATION
     },
     run: |run| Box::pin(act::run(run)),
 };

@@ -1,10 +1,10 @@
 //! `device_reboot`: restarts devices, as gently as works.
 
 use super::act;
-use super::act::call::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
-use super::given::DEVICES;
+use super::act::params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
+use super::params::DEVICES;
 use crate::Job;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -18,10 +18,22 @@ pub(crate) static JOB: Job = Job {
                       attempts}}`.",
         params: &[
             DEVICES,
-            Param::may("ladder", Type::Lines, "of ssh, reset, cycle, outlet, program:NAME, tell"),
-            Param::may("drain", Type::Bool, "drain in Slurm first, and wait for the jobs; false"),
-            Param::may("drain_s", Type::Int, "seconds that a drain may take; 14 days"),
-            Param::may("resume", Type::Bool, "resume in Slurm once the machine is up; false"),
+            Param::optional(
+                "ladder",
+                ParamType::Lines,
+                "of ssh, reset, cycle, outlet, program:NAME, tell",
+            ),
+            Param::optional(
+                "drain",
+                ParamType::Bool,
+                "drain in Slurm first, and wait for the jobs; false",
+            ),
+            Param::optional("drain_s", ParamType::Int, "seconds that a drain may take; 14 days"),
+            Param::optional(
+                "resume",
+                ParamType::Bool,
+                "resume in Slurm once the machine is up; false",
+            ),
             BATCH,
             STOP_AFTER_FAILURES,
             BUSY,
@@ -31,8 +43,8 @@ pub(crate) static JOB: Job = Job {
             r#"{"devices": "n0017"}"#,
             r#"{"devices": "group:compute", "drain": true, "resume": true, "batch": "5%"}"#,
         ],
-        scope: Some(|state, caller, params| call::scope("device_reboot", state, caller, params)),
-        ..call::DECLARATION
+        scope: Some(|state, caller, params| params::scope("device_reboot", state, caller, params)),
+        ..params::DECLARATION
     },
     run: |run| Box::pin(act::run(run)),
 };

@@ -1,7 +1,7 @@
 //! `device_release`: ends holds.
 
-use super::given::{self, DEVICES};
-use super::tally::Tally;
+use super::params::{self, DEVICES};
+use super::summary::ResultSummary;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::Declaration;
@@ -20,7 +20,7 @@ pub(crate) static JOB: Job = Job {
         params: &[DEVICES],
         examples: &[r#"{"devices": "n0017"}"#],
         locks: |_, _| vec![Lock::write("devices")],
-        state_check: given::check_devices,
+        state_check: params::check_devices,
         since_level: level::ACTS,
         ..Declaration::MODIFY
     },
@@ -29,8 +29,8 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_release(run: Run) -> Result<Value, JobError> {
     run.revision_at(&path(&["devices"]));
-    let mut tally = Tally::default();
-    for device in given::devices(&Registry::of(&run.state().config), run.params())? {
+    let mut tally = ResultSummary::default();
+    for device in params::devices(&Registry::of(&run.state().config), run.params())? {
         let name = &device.target.name;
         if let Some(hold) = device.entry.held.as_ref().filter(|hold| hold.job.is_some()) {
             return Err(JobError::Declined(format!("{name} is {hold}; device_return ends that")));

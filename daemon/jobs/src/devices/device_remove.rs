@@ -1,7 +1,7 @@
 //! `device_remove`: forgets devices.
 
 use super::edit::{self, Edited};
-use super::given::{self, DEVICES};
+use super::params::{self, DEVICES};
 use crate::Job;
 use tiebeam_core::declaration::{Declaration, Params};
 use tiebeam_devices::registry::Registry;
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn remove(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let names = Selector::new(&registry.devices).choose(&given::selectors(params))?;
+    let names = Selector::new(&registry.devices).choose(&params::selectors(params))?;
     if let Some(name) = names.iter().find(|name| registry.devices[*name]["held"]["job"].is_string())
     {
         return Err(RpcError::invalid("devices", format!("a job holds {name}; see device_return")));

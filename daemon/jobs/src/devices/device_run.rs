@@ -1,10 +1,10 @@
 //! `device_run`: runs a site's program for devices.
 
 use super::act;
-use super::act::call::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
-use super::given::DEVICES;
+use super::act::params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
+use super::params::DEVICES;
 use crate::Job;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -15,15 +15,15 @@ pub(crate) static JOB: Job = Job {
                       ok. Returns `{device: {result, by, output}}`.",
         params: &[
             DEVICES,
-            Param::must("program", Type::Line, "its name"),
+            Param::mandatory("program", ParamType::Line, "its name"),
             BATCH,
             STOP_AFTER_FAILURES,
             BUSY,
             FORCE,
         ],
         examples: &[r#"{"devices": "n0017", "program": "reimage"}"#],
-        scope: Some(|state, caller, params| call::scope("device_run", state, caller, params)),
-        ..call::DECLARATION
+        scope: Some(|state, caller, params| params::scope("device_run", state, caller, params)),
+        ..params::DECLARATION
     },
     run: |run| Box::pin(act::run(run)),
 };

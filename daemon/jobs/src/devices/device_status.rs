@@ -1,19 +1,19 @@
 //! `device_status`: looks at devices and returns one table.
 
 use super::advice::{self, Adviser};
-use super::given::{self, DEVICES_OR_ALL};
+use super::params::{self, DEVICES_OR_ALL};
 use super::rights::{self, LOOKERS};
 use super::survey;
 use crate::error::within;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, Params, Principal, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
 use tiebeam_core::{State, level};
-use tiebeam_devices::cell::Miss;
+use tiebeam_devices::cell::CheckFailure;
 use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Device;
-use tiebeam_devices::order::{Finding, Survey};
+use tiebeam_devices::probe_protocol::{DeviceReport, Survey};
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::select::{self, SINFO, Selector};
 use tiebeam_devices::table::Query;
@@ -35,15 +35,27 @@ pub(crate) static JOB: Job = Job {
                       explains it. Call with `volatile` from dashboards.",
         params: &[
             DEVICES_OR_ALL,
-            Param::may(
+            Param::optional(
                 "checks",
-                Type::Lines,
+                ParamType::Lines,
                 "state, echo, port:N, bmc, power, health, ssh, boot, uptime, load, users, jobs, \
                  df:PATH, mount:PATH, slurm, reason, since, a program; all",
             ),
-            Param::may("where", Type::Dict, "conditions on rows: {state: hung, load: \">8\"}"),
-            Param::may("max_age_s", Type::Int, "seconds for which an earlier look counts; 5"),
-            Param::may("timeout_s", Type::Int, "seconds for all; 20, with ssh or programs 55"),
+            Param::optional(
+                "where",
+                ParamType::Dict,
+                "conditions on rows: {state: hung, load: \">8\"}",
+            ),
+            Param::optional(
+                "max_age_s",
+                ParamType::Int,
+                "seconds for which an earlier look counts; 5",
+            ),
+            Param::optional(
+                "timeout_s",
+                ParamType::Int,
+                "seconds for all; 20, with ssh or programs 55",
+            ),
         ],
         groups: LOOKERS,
         examples: &["{}", r#"{"devices": "all", "checks": ["load"], "where": {"load": ">8"}}"#],
@@ -61,13 +73,13 @@ pub(crate) static JOB: Job = Job {
 
 fn query(registry: &Registry, params: &Params) -> Result<Query, RpcError> {
     let filter = params.get("where").unwrap_or(&Value::Null);
-    Query::read(registry, &given::texts(params, "checks"), filter)
+    Query::read(registry, &params::texts(params, "checks"), filter)
 }
 
 fn choose(registry: &Registry, params: &Params, sinfo: Vec<&str>) -> Result<Vec<String>, RpcError> {
     let mut selector = Selector::new(&registry.devices);
     selector.sinfo = Some(sinfo);
-    selector.choose(&given::selectors(params)).map(Vec::from_iter)
+    selector.choose(&params::selectors(params)).map(Vec::from_iter)
 }
 
 fn check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
@@ -77,7 +89,9 @@ fn check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), Rp
 }
 
 /// The devices that Slurm has a reason for. An empty table must not stand for a dead controller.
-fn with_reason(said: &BTreeMap<String, Result<Finding, Miss>>) -> Result<Vec<&str>, JobError> {
+fn with_reason(
+    said: &BTreeMap<String, Result<DeviceReport, CheckFailure>>,
+) -> Result<Vec<&str>, JobError> {
     let mut names = Vec::new();
     for (name, finding) in said {
         let finding = finding.as_ref().map_err(|miss| JobError::failed(&miss.why))?;
@@ -98,8 +112,8 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
         ..Survey::default()
     };
     let mut said = BTreeMap::new();
-    if select::items(&given::selectors(params)).any(|item| item.ends_with(SINFO)) {
-        let all = given::devices(&registry, &Params::new())?;
+    if select::items(&params::selectors(params)).any(|item| item.ends_with(SINFO)) {
+        let all = params::devices(&registry, &Params::new())?;
         said = survey::slurm(&run, &all, &limits(QUICK_S)).await;
     }
     let names = choose(&registry, params, with_reason(&said)?)?;
@@ -109,7 +123,7 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
     let is_slow = |c: &Check| c.logs_in() || matches!(c, Check::State | Check::Program(_));
     let base = limits(if columns.iter().any(is_slow) { SLOW_S } else { QUICK_S });
     let findings = survey::for_table(&run, &registry, (&query, &devices), &base, said).await;
-    let state = run.world().newest();
+    let state = run.world().latest_state();
     let adviser = query.is_overview().then(|| Adviser::new(&state, &run, &registry));
     Ok(query.table(&devices, findings, |device, row| {
         adviser.iter().for_each(|adviser| adviser.annotate(device, row, devices.len() == 1));

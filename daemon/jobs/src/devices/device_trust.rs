@@ -3,23 +3,23 @@
 //! The job holds no lock, so a silent machine keeps no other change of the registry waiting. If an
 //! entry that the job read has changed by the job's end, the job looks again.
 
-use super::given::{self, DEVICES};
+use super::params::{self, DEVICES};
+use super::summary::ResultSummary;
 use super::survey;
-use super::tally::Tally;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
 use tiebeam_core::path::path;
 use tiebeam_core::tree::merge_patch;
 use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Device;
-use tiebeam_devices::order::{Finding, Question, Survey};
+use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind};
 use tiebeam_devices::registry::Registry;
 use tiebeam_proto::Outcome;
 
 /// Seconds for the look: ten thousand key exchanges on a small member.
-const LOOK_S: u64 = 900;
+const POLL_S: u64 = 900;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -31,9 +31,12 @@ pub(crate) static JOB: Job = Job {
                       reported, and such a key gets no password. Returns host lists: `{pinned, \
                       kept, changed, silent, refused, failed, why, summary}`. Fails if no device \
                       could be trusted.",
-        params: &[DEVICES, Param::may("replace", Type::Bool, "take what has changed, too; false")],
+        params: &[
+            DEVICES,
+            Param::optional("replace", ParamType::Bool, "take what has changed, too; false"),
+        ],
         examples: &[r#"{"devices": "all"}"#],
-        state_check: given::check_devices,
+        state_check: params::check_devices,
         since_level: level::DEVICES,
         ..Declaration::ACT
     },
@@ -42,17 +45,17 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_trust(run: Run) -> Result<Value, JobError> {
     let registry = Registry::of(&run.state().config);
-    let mut devices = given::devices(&registry, run.params())?;
+    let mut devices = params::devices(&registry, run.params())?;
     if run.flag("replace", false) {
         for Device { target, .. } in &mut devices {
             (target.pins, target.is) = Default::default();
         }
     }
-    let base = Survey { question: Question::Trust, timeout_s: LOOK_S, ..Survey::default() };
+    let base = Survey { question: SurveyKind::Trust, timeout_s: POLL_S, ..Survey::default() };
     let checks = |_: &Device| vec![Check::Bmc];
     let findings = survey::devices(&run, &registry, &devices, &base, &checks).await;
     run.revision_at(&path(&["profiles"]));
-    let (mut tally, mut has_worked) = (Tally::default(), findings.is_empty());
+    let (mut tally, mut has_worked) = (ResultSummary::default(), findings.is_empty());
     for (name, finding) in &findings {
         let is_new = store(&run, &registry, name, finding)?;
         has_worked |= is_new;
@@ -70,7 +73,12 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
 
 /// Writes what was seen of one device; false if nothing is new. The pin of a part that did not
 /// answer stays.
-fn store(run: &Run, registry: &Registry, name: &str, finding: &Finding) -> Result<bool, JobError> {
+fn store(
+    run: &Run,
+    registry: &Registry,
+    name: &str,
+    finding: &DeviceReport,
+) -> Result<bool, JobError> {
     let without_nulls = |value: Value| merge_patch(None, &value);
     let mut seen = json!({});
     if finding.pins != Default::default() {

@@ -2,10 +2,10 @@
 
 use super::device_define::{WHAT, section};
 use super::edit::{self, Edited};
-use super::given;
+use super::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_devices::registry::{Registry, find};
 use tiebeam_proto::RpcError;
 
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
         group: "devices",
         summary: "Remove a profile, a program or a rule of advice",
         description: "A definition that a device or a profile needs is not removed.",
-        params: &[WHAT, Param::must("name", Type::Line, "its name")],
+        params: &[WHAT, Param::mandatory("name", ParamType::Line, "its name")],
         examples: &[r#"{"what": "profile", "name": "r750"}"#],
         state_check: |state, _, params| edit::check(state, params, undefine),
         ..edit::DECLARATION
@@ -28,8 +28,8 @@ async fn device_undefine(run: Run) -> Result<Value, JobError> {
 }
 
 fn undefine(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let (name, entries) = (given::text(params, "name"), edit::entries(registry, section(params)?));
-    find(entries, ("name", given::text(params, "what")), name)?;
+    let (name, entries) = (params::text(params, "name"), edit::entries(registry, section(params)?));
+    find(entries, ("name", params::text(params, "what")), name)?;
     entries.remove(name);
     edit::check_unused(registry).and(Ok(Edited::of([name])))
 }

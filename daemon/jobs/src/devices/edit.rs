@@ -1,8 +1,8 @@
 //! Changing the registry. A job's edit is tried at admission, so a mistake makes no job, and again
 //! in the job, which writes the difference.
 
-use super::given;
-use super::tally::Tally;
+use super::params;
+use super::summary::ResultSummary;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Params};
@@ -27,7 +27,7 @@ const NEWER_FIELDS: [(&str, u32); 5] = [
 
 /// What an edit touched.
 #[derive(Default)]
-pub(super) struct Edited {
+pub(crate) struct Edited {
     /// The entries that the call is about.
     pub names: Vec<String>,
     /// For the job's warnings.
@@ -44,11 +44,11 @@ impl Edited {
 }
 
 /// Changes a copy of the registry as the parameters say.
-pub(super) type Edit = fn(&mut Registry, &Params) -> Result<Edited, RpcError>;
+pub(crate) type Edit = fn(&mut Registry, &Params) -> Result<Edited, RpcError>;
 
 /// What the declarations of these jobs share. Rules span the sections, and an edit takes
 /// milliseconds, so each job locks them all.
-pub(super) const DECLARATION: Declaration = Declaration {
+pub(crate) const DECLARATION: Declaration = Declaration {
     locks: |_, _| DEVICE_SECTIONS.iter().map(Lock::write).collect(),
     since_level: level::DEVICES,
     ..Declaration::MODIFY
@@ -64,7 +64,7 @@ fn edited(state: &State, params: &Params, edit: Edit) -> Result<(Registry, Edite
 /// The edit of one registered device without a look at the others, if it leaves alone what the
 /// rules among devices are about: names, BMC and outlets.
 fn edited_alone(state: &State, params: &Params, edit: Edit) -> Option<(Registry, Edited)> {
-    let [name] = &given::texts(params, "devices")[..] else { return None };
+    let [name] = &params::texts(params, "devices")[..] else { return None };
     state.config.at(&["devices", name])?;
     let shared = |registry: &Registry| {
         let Device { entry, target } = registry.device(name).ok()?;
@@ -102,12 +102,12 @@ fn edited_in(
 }
 
 /// Refuses a call whose edit would break a rule.
-pub(super) fn check(state: &State, params: &Params, edit: Edit) -> Result<(), RpcError> {
+pub(crate) fn check(state: &State, params: &Params, edit: Edit) -> Result<(), RpcError> {
     edited(state, params, edit).map(drop)
 }
 
 /// Refuses a removal after which another entry would lack something.
-pub(super) fn check_unused(registry: &Registry) -> Result<(), RpcError> {
+pub(crate) fn check_unused(registry: &Registry) -> Result<(), RpcError> {
     registry.check().map_err(|error| {
         let why = format!("it is in use. Without it, {}", error.message);
         RpcError::invalid("name", why).hint("change or remove that entry first")
@@ -115,7 +115,7 @@ pub(super) fn check_unused(registry: &Registry) -> Result<(), RpcError> {
 }
 
 /// Makes the edit in a job, which is planned again if the registry changes meanwhile.
-pub(super) fn plan(run: &Run, edit: Edit) -> Result<(Registry, Edited), JobError> {
+pub(crate) fn plan(run: &Run, edit: Edit) -> Result<(Registry, Edited), JobError> {
     for section in DEVICE_SECTIONS {
         run.revision_at(&path(&[section]));
     }
@@ -123,10 +123,10 @@ pub(super) fn plan(run: &Run, edit: Edit) -> Result<(Registry, Edited), JobError
 }
 
 /// Makes an edit of devices, profiles, programs or advice and writes it.
-pub(super) async fn run(run: Run, section: &str, edit: Edit) -> Result<Value, JobError> {
+pub(crate) async fn run(run: Run, section: &str, edit: Edit) -> Result<Value, JobError> {
     let (mut registry, Edited { names, warnings, .. }) = plan(&run, edit)?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
-    let (before, mut tally) = (run.state(), Tally::default());
+    let (before, mut tally) = (run.state(), ResultSummary::default());
     for name in &names {
         let at = path(&[section, name]);
         let result = match (before.config.value(&at), entries(&mut registry, section).remove(name))
@@ -141,7 +141,7 @@ pub(super) async fn run(run: Run, section: &str, edit: Edit) -> Result<Value, Jo
 }
 
 /// The entries of a section.
-pub(super) fn entries<'a>(registry: &'a mut Registry, section: &str) -> &'a mut Section {
+pub(crate) fn entries<'a>(registry: &'a mut Registry, section: &str) -> &'a mut Section {
     match section {
         "advice" => &mut registry.advice,
         "profiles" => &mut registry.profiles,
@@ -151,7 +151,7 @@ pub(super) fn entries<'a>(registry: &'a mut Registry, section: &str) -> &'a mut 
 }
 
 /// Refuses fields that would not fit into the configuration so many times, before they are copied.
-pub(super) fn check_room(devices: usize, fields: &Value) -> Result<(), RpcError> {
+pub(crate) fn check_room(devices: usize, fields: &Value) -> Result<(), RpcError> {
     if devices * fields.to_string().len() <= tiebeam_proto::limits::CONFIG_LIMITS.1 {
         return Ok(());
     }

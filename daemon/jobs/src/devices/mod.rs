@@ -2,7 +2,7 @@
 //! machines share `survey`; `tally` is how both kinds answer. Those that change machines share
 //! `act`, and `rights` says who may without being an administrator.
 
-mod act;
+pub(crate) mod act;
 mod advice;
 pub mod credential_remove;
 pub mod credential_set;
@@ -20,13 +20,12 @@ pub mod device_set;
 pub mod device_status;
 pub mod device_trust;
 pub mod device_undefine;
-mod edit;
-pub mod firmware;
-mod given;
+pub(crate) mod edit;
+pub(crate) mod params;
 pub mod permit_issue;
 pub mod permit_list;
 pub mod permit_revoke;
 mod register;
-mod rights;
-mod survey;
-mod tally;
+pub(crate) mod rights;
+pub(crate) mod summary;
+pub(crate) mod survey;

@@ -1,12 +1,12 @@
 //! `permit_issue`: lets a user or a group do some acts on some devices.
 
-use super::act::call::Verb;
-use super::given::{self, DEVICES};
+use super::act::params::Verb;
+use super::params::{self, DEVICES};
 use super::permit_list::shown;
 use crate::error::within;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Params, Principal, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::permit::Permit;
 use tiebeam_core::proposal::Write;
@@ -31,11 +31,11 @@ pub(crate) static JOB: Job = Job {
                       permit ends with its issuer's rights. Returns `{permit, to, may, devices, \
                       by, until, uses}`.",
         params: &[
-            Param::must("to", Type::Line, "a user, or group:g for a group of users"),
-            Param::must("may", Type::Lines, MAY),
+            Param::mandatory("to", ParamType::Line, "a user, or group:g for a group of users"),
+            Param::mandatory("may", ParamType::Lines, MAY),
             DEVICES,
-            Param::may("ttl_s", Type::Int, "seconds that it lasts; until it is revoked"),
-            Param::may("uses", Type::Int, "devices that may be acted on; no limit"),
+            Param::optional("ttl_s", ParamType::Int, "seconds that it lasts; until it is revoked"),
+            Param::optional("uses", ParamType::Int, "devices that may be acted on; no limit"),
         ],
         examples: &[
             r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,
@@ -57,9 +57,9 @@ const MAY: &str =
 fn read(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit, RpcError> {
     let number = |name: &str| params.get(name).and_then(Value::as_u64);
     let permit = Permit {
-        to: given::text(params, "to").to_owned(),
-        may: select::items(&given::texts(params, "may")).map(str::to_owned).collect(),
-        devices: given::selectors(params),
+        to: params::text(params, "to").to_owned(),
+        may: select::items(&params::texts(params, "may")).map(str::to_owned).collect(),
+        devices: params::selectors(params),
         by: caller.user.to_owned(),
         expires_us: number("ttl_s").map(|seconds| seconds * 1_000_000),
         until: None,
@@ -77,7 +77,7 @@ fn read(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit,
     if permit.may.is_empty() || !permit.may.iter().all(is_known) {
         return Err(RpcError::invalid("may", format!("give some of {MAY}")));
     }
-    given::devices(&registry, params).and(Ok(permit))
+    params::devices(&registry, params).and(Ok(permit))
 }
 
 /// The bytes that the lists of a permit take in State.

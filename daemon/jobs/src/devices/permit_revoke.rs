@@ -3,7 +3,7 @@
 use super::permit_list::shown;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::proposal::Write;
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
         summary: "End a permit",
         description: "A device that has got its first request is finished; all others are \
                       declined. Returns the permit, unless that has ended before.",
-        params: &[Param::must("permit", Type::Int, "its number; see permit_list")],
+        params: &[Param::mandatory("permit", ParamType::Int, "its number; see permit_list")],
         examples: &[r#"{"permit": 7}"#],
         locks: |_, _| vec![Lock::write("permits")],
         since_level: level::ACTS,

@@ -4,20 +4,20 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::act::Scope;
+use tiebeam_core::act::DeviceScope;
 use tiebeam_core::declaration::{Params, Principal};
 use tiebeam_core::permit::Permit;
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::select::Selector;
 
 /// The groups that may look at all devices.
-pub(super) const LOOKERS: &[&str] = &["root", "exaadm", "monitor"];
+pub(crate) const LOOKERS: &[&str] = &["root", "exaadm", "monitor"];
 
 /// The devices of a permit. Permits with the same selectors share them.
 type Names = Arc<BTreeSet<String>>;
 
 /// The valid permits of one caller, each with its number and the devices that it names now.
-pub(super) struct Rights<'a> {
+pub(crate) struct Rights<'a> {
     permits: Vec<(u64, &'a Permit, Names)>,
     sees_all: bool,
 }
@@ -67,13 +67,13 @@ impl<'a> Rights<'a> {
 }
 
 /// The registry as a caller sees it.
-pub(super) fn visible(state: &State, caller: Principal<'_>) -> Registry {
+pub(crate) fn visible(state: &State, caller: Principal<'_>) -> Registry {
     let registry = Registry::of(&state.config);
     Rights::of(state, caller, &registry).narrow(registry)
 }
 
 /// Every permit allows a look; the job then shows only the [`visible`] devices.
-pub(super) fn scope_of_look(state: &State, caller: Principal<'_>, _: &Params) -> Scope {
+pub(crate) fn scope_of_look(state: &State, caller: Principal<'_>, _: &Params) -> DeviceScope {
     let permits = state.permits_of(caller.user, caller.now).map(|(id, _)| *id).collect();
-    Scope { permits, ..Scope::default() }
+    DeviceScope { permits, ..DeviceScope::default() }
 }

@@ -4,10 +4,10 @@ use crate::{Run, select};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Device;
-use tiebeam_devices::order::{Finding, Question, Survey, Surveyed};
+use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, SurveyResult};
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::table::Query;
 
@@ -15,38 +15,40 @@ use tiebeam_devices::table::Query;
 const TARGETS_MAX: usize = 1000;
 
 /// The members among `via` that answer, the master first. Without `via` that is the master alone.
-pub(super) fn members(run: &Run, via: &[String]) -> Result<Vec<u32>, Miss> {
+pub(crate) fn members(run: &Run, via: &[String]) -> Result<Vec<u32>, CheckFailure> {
     let (master, _) = run.world().master();
     if via.is_empty() {
         return Ok(vec![master]);
     }
     let named = select::resolve(run, "via", &json!(via));
-    let mut nodes = named.map_err(|error| Fault::Failed.because(error.to_string()))?;
+    let mut nodes = named.map_err(|error| CheckFailureKind::Failed.because(error.to_string()))?;
     nodes.retain(|node| run.world().node_state(*node) == "online");
     nodes.sort_by_key(|node| *node != master);
     Ok(nodes)
 }
 
 /// The cell of a device whose members are all away.
-fn nobody() -> Miss {
-    Fault::Failed.because("no member of `via` is online")
+fn nobody() -> CheckFailure {
+    CheckFailureKind::Failed.because("no member of `via` is online")
 }
 
 /// Asks one member after the other, until one is able to look.
-pub(super) async fn ask(run: &Run, via: &[String], survey: Survey) -> Surveyed {
-    Ok(ask_any(run, via, survey).await?.1)
+pub(crate) async fn query(run: &Run, via: &[String], survey: Survey) -> SurveyResult {
+    Ok(query_any(run, via, survey).await?.1)
 }
 
 /// The same with the member that looked.
-pub(super) async fn ask_any(
+pub(crate) async fn query_any(
     run: &Run,
     via: &[String],
     survey: Survey,
-) -> Result<(u32, BTreeMap<String, Finding>), Miss> {
+) -> Result<(u32, BTreeMap<String, DeviceReport>), CheckFailure> {
     let mut first_failure = None;
     for node in members(run, via)? {
         match run.world().survey(node, survey.clone()).await {
-            Err(miss) if miss.fault == Fault::Failed => drop(first_failure.get_or_insert(miss)),
+            Err(miss) if miss.fault == CheckFailureKind::Failed => {
+                first_failure.get_or_insert(miss);
+            }
             answer => return Ok((node, answer?)),
         }
     }
@@ -60,7 +62,7 @@ fn by_via<'a>(devices: impl Iterator<Item = &'a Device>) -> BTreeMap<Vec<String>
 }
 
 /// A survey of these devices, with the programs and credentials that it needs and no others.
-pub(super) fn order(
+pub(crate) fn order(
     registry: &Registry,
     devices: &[&Device],
     base: &Survey,
@@ -82,21 +84,21 @@ pub(super) fn order(
 }
 
 /// A finding for each device. Where no member could look, every check says why.
-pub(super) async fn devices(
+pub(crate) async fn devices(
     run: &Run,
     registry: &Registry,
     devices: &[Device],
     base: &Survey,
     checks: &(impl Fn(&Device) -> Vec<Check> + Sync),
-) -> BTreeMap<String, Finding> {
+) -> BTreeMap<String, DeviceReport> {
     let groups = by_via(devices.iter());
     let mut asked = Vec::new();
     for (via, devices) in &groups {
         for devices in devices.chunks(TARGETS_MAX) {
             asked.push(async move {
-                let found = ask(run, via, order(registry, devices, base, checks)).await;
+                let found = query(run, via, order(registry, devices, base, checks)).await;
                 found.unwrap_or_else(|miss| {
-                    let missed = |one: &Device| Finding::missed(&checks(one), &miss);
+                    let missed = |one: &Device| DeviceReport::missed(&checks(one), &miss);
                     devices.iter().map(|one| (one.target.name.clone(), missed(one))).collect()
                 })
             });
@@ -106,51 +108,54 @@ pub(super) async fn devices(
 }
 
 /// The findings for a table. `said` is what Slurm has said already, if it was asked.
-pub(super) async fn for_table(
+pub(crate) async fn for_table(
     run: &Run,
     registry: &Registry,
     (query, chosen): (&Query, &[Device]),
     base: &Survey,
-    said: BTreeMap<String, Result<Finding, Miss>>,
-) -> BTreeMap<String, Finding> {
+    said: BTreeMap<String, Result<DeviceReport, CheckFailure>>,
+) -> BTreeMap<String, DeviceReport> {
     let of_slurm: Vec<Check> = query.checks(chosen).into_iter().filter(Check::asks_slurm).collect();
     let unasked = if of_slurm.is_empty() || !said.is_empty() { &[] } else { chosen };
     let checks = |device: &Device| query.checks(std::slice::from_ref(device));
     let looks = devices(run, registry, chosen, base, &checks);
     let (mut findings, said_now) = join(looks, slurm(run, unasked, base)).await;
     for (name, said) in said.into_iter().chain(said_now) {
-        let said = said.unwrap_or_else(|miss| Finding::missed(&of_slurm, &miss));
+        let said = said.unwrap_or_else(|miss| DeviceReport::missed(&of_slurm, &miss));
         findings.entry(name).or_default().cells.extend(said.cells);
     }
     findings
 }
 
 /// The members that are asked about Slurm. Without `via`, any that has Slurm's programs will do.
-pub(super) fn via_slurm(via: &[String]) -> Vec<String> {
+pub(crate) fn via_slurm(via: &[String]) -> Vec<String> {
     if via.is_empty() { vec!["all".to_owned()] } else { via.to_vec() }
 }
 
 /// What Slurm says of each device that has a scheduler, or why Slurm could not be asked.
-pub(super) async fn slurm(
+pub(crate) async fn slurm(
     run: &Run,
     devices: &[Device],
     base: &Survey,
-) -> BTreeMap<String, Result<Finding, Miss>> {
+) -> BTreeMap<String, Result<DeviceReport, CheckFailure>> {
     let groups = by_via(devices.iter().filter(|device| device.entry.scheduler.is_some()));
-    let survey = Survey { question: Question::Slurm, ..base.clone() };
+    let survey = Survey { question: SurveyKind::Slurm, ..base.clone() };
     let mut asked = Vec::new();
     for via in groups.keys() {
-        asked.push(async { ask(run, &via_slurm(via), survey.clone()).await });
+        asked.push(async { query(run, &via_slurm(via), survey.clone()).await });
     }
     let answers = join_all(asked).await;
-    let unknown =
-        Finding::missed(&[Check::Slurm], &Fault::Failed.because("Slurm has no such node"));
+    let unknown = DeviceReport::missed(
+        &[Check::Slurm],
+        &CheckFailureKind::Failed.because("Slurm has no such node"),
+    );
     let mut said = BTreeMap::new();
     for (devices, answer) in groups.values().zip(answers) {
         for Device { entry, target } in devices {
             let mut names = [&target.name].into_iter().chain(&entry.also);
             let found = answer.as_ref().map(|nodes| names.find_map(|name| nodes.get(name)));
-            let found = found.map(|found| found.unwrap_or(&unknown).clone()).map_err(Miss::clone);
+            let found =
+                found.map(|found| found.unwrap_or(&unknown).clone()).map_err(CheckFailure::clone);
             said.insert(target.name.clone(), found);
         }
     }

@@ -3,14 +3,14 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::feed::SECTION;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::{State, level};
 use tiebeam_devices::registry::{entries, find};
 use tiebeam_proto::Outcome;
 
-pub(crate) const NAME: Param = Param::must("name", Type::Name, "the feed's name");
+pub(crate) const NAME: Param = Param::mandatory("name", ParamType::Name, "the feed's name");
 
 /// A job that changes one feed that exists.
 pub(crate) const DECLARATION: Declaration = Declaration {
@@ -29,11 +29,11 @@ pub(crate) const DECLARATION: Declaration = Declaration {
 pub struct Feed {
     /// What the receiver takes.
     #[serde(rename = "as")]
-    pub form: Form,
+    pub form: FeedFormat,
     /// What people may see of `to`.
     pub receiver: String,
     /// Which records are sent.
-    pub what: What,
+    pub what: FeedFilter,
     /// Who vouches for the receiver, PEM.
     pub authority: Option<String>,
     /// The sender of a mail.
@@ -44,7 +44,7 @@ pub struct Feed {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "the manual has the table")]
-pub enum Form {
+pub enum FeedFormat {
     #[default]
     Webhook,
     Slack,
@@ -56,7 +56,7 @@ pub enum Form {
 /// The filter of a feed. An empty list has its default.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct What {
+pub struct FeedFilter {
     kinds: Vec<Sort>,
     outcomes: Vec<Outcome>,
     pub(crate) names: Vec<String>,
@@ -72,7 +72,7 @@ enum Sort {
     Event,
 }
 
-impl What {
+impl FeedFilter {
     /// Whether a record of the history is sent.
     pub fn keeps(&self, record: &Value) -> bool {
         fn allows<'a, T: PartialEq + Deserialize<'a>>(list: &[T], value: &'a Value) -> bool {

@@ -1,10 +1,10 @@
 //! `feed_set`: makes a feed, or changes its fields.
 
-use super::entry::{self, Form, What, feeds};
+use super::entry::{self, FeedFilter, FeedFormat, feeds};
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
 use tiebeam_core::feed::SECTION;
 use tiebeam_core::path::path;
 use tiebeam_core::{State, level};
@@ -29,14 +29,27 @@ pub(crate) static JOB: Job = Job {
                       removed. Nothing is lost while the receiver is away.",
         params: &[
             entry::NAME,
-            Param::may("to", Type::Line, "a URL, mail addresses with commas, file or syslog")
+            Param::optional(
+                "to",
+                ParamType::Line,
+                "a URL, mail addresses with commas, file or syslog",
+            )
+            .secret(Secrecy::Password),
+            Param::optional("as", ParamType::Line, "webhook, slack, teams, mail or lines; webhook"),
+            Param::optional(
+                "what",
+                ParamType::Dict,
+                "lists of {kinds, outcomes, names, users}; no reads",
+            )
+            .strings_at(&["/users"]),
+            Param::optional("secret", ParamType::Line, "whsec_…: signs a webhook")
                 .secret(Secrecy::Password),
-            Param::may("as", Type::Line, "webhook, slack, teams, mail or lines; webhook"),
-            Param::may("what", Type::Dict, "lists of {kinds, outcomes, names, users}; no reads")
-                .strings_at(&["/users"]),
-            Param::may("secret", Type::Line, "whsec_…: signs a webhook").secret(Secrecy::Password),
-            Param::may("authority", Type::Text, "who vouches for the URL, PEM; the system's"),
-            Param::may("from", Type::Line, "the sender of a mail; what sendmail chooses"),
+            Param::optional(
+                "authority",
+                ParamType::Text,
+                "who vouches for the URL, PEM; the system's",
+            ),
+            Param::optional("from", ParamType::Line, "the sender of a mail; what sendmail chooses"),
         ],
         examples: &[r#"{"name": "ops", "as": "lines", "to": "file"}"#],
         state_check: |state, _, params| fields(state, params).map(drop),
@@ -57,10 +70,12 @@ fn are_mail_addresses(text: &str) -> bool {
 }
 
 /// What people may see of `to`, if `to` fits the form.
-fn receiver(form: Form, to: &str) -> Result<&str, &'static str> {
+fn receiver(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
     match form {
-        Form::Lines => ["file", "syslog"].contains(&to).then_some(to).ok_or("give file or syslog"),
-        Form::Mail => are_mail_addresses(to)
+        FeedFormat::Lines => {
+            ["file", "syslog"].contains(&to).then_some(to).ok_or("give file or syslog")
+        }
+        FeedFormat::Mail => are_mail_addresses(to)
             .then_some(to)
             .ok_or("give up to 32 mail addresses, with commas between them"),
         _ => {
@@ -92,26 +107,30 @@ fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError
     let old = all.get(entry::name(params)).map(|feed| feed.form);
     let form = params
         .get("as")
-        .map(Form::deserialize)
+        .map(FeedFormat::deserialize)
         .transpose()
         .map_err(|why| RpcError::invalid("as", why))?;
     let form = form.or(old).unwrap_or_default();
     let what = params
         .get("what")
-        .map(What::deserialize)
+        .map(FeedFilter::deserialize)
         .transpose()
         .map_err(|why| RpcError::invalid("what", why))?;
-    let has_recipients = form == Form::Mail && text("to").is_some_and(|to| to.contains(','));
+    let has_recipients = form == FeedFormat::Mail && text("to").is_some_and(|to| to.contains(','));
     if state.feature_level < level::ACCOUNTS && (has_recipients || text("from").is_some()) {
         return Err(RpcError::not_in_this_version(if has_recipients { "to" } else { "from" }));
     }
     let rules = [
         (text("from").is_none_or(is_mail_address), "from", "give one mail address"),
-        (text("from").is_none() || form == Form::Mail, "from", "only a mail has a sender"),
+        (text("from").is_none() || form == FeedFormat::Mail, "from", "only a mail has a sender"),
         (old.is_some() || all.len() < FEEDS_MAX, "name", "there are 32 feeds; remove one"),
         (old == Some(form) || text("to").is_some(), "to", "say where the feed goes"),
         (text("secret").is_none_or(is_key), "secret", "give whsec_ and 24 bytes or more in base64"),
-        (text("secret").is_none() || form == Form::Webhook, "secret", "only a webhook is signed"),
+        (
+            text("secret").is_none() || form == FeedFormat::Webhook,
+            "secret",
+            "only a webhook is signed",
+        ),
         (
             text("authority").is_none_or(|pem| pem.contains("BEGIN CERTIFICATE")),
             "authority",

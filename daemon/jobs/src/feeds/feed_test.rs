@@ -3,14 +3,14 @@
 use super::entry;
 use crate::{Job, JobError};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Way, no_locks};
+use tiebeam_core::declaration::{Declaration, ExecutionMode, no_locks};
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "feed_test",
         kind: Kind::Act,
-        way: Way::Long,
+        way: ExecutionMode::Long,
         summary: "Send a test message through a feed",
         description: "Fails with the receiver's answer. The feed's cursor stays.",
         locks: no_locks,

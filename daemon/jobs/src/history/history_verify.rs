@@ -2,7 +2,7 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Way};
+use tiebeam_core::declaration::{Declaration, ExecutionMode};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
                       wrong: `complete` is false then, and `missing` says which and why. It can \
                       take minutes where there \
                       are millions of records. `tiebeamd check` does the same offline.",
-        way: Way::Long,
+        way: ExecutionMode::Long,
         deadline_s: Some(3600),
         ..Declaration::READ
     },

@@ -2,7 +2,7 @@
 
 use super::of_node::departure_before;
 use super::period::{Listing, Period};
-use super::question::{Answer, DEFAULT_US, Question};
+use super::question::{DEFAULT_US, Question, WhatHappened};
 use super::reader::Coverage;
 use crate::JobError;
 use std::collections::BTreeSet;
@@ -14,12 +14,12 @@ use tiebeam_proto::timeline::{Placed, Seen, name_of};
 /// Changes since the job last worked that the answer names.
 const CHANGED_MAX: usize = 20;
 
-pub(super) fn answer(question: &Question<'_>, id: &str) -> Result<Answer, JobError> {
+pub(super) fn answer(question: &Question<'_>, id: &str) -> Result<WhatHappened, JobError> {
     let world = question.run.world();
     let found = world.job(id)?.filter(|seen| question.sees(seen));
     let job = found.ok_or_else(|| JobError::failed(format!("there is no job {id}")))?;
     let has_failed = job.outcome.is_some_and(|outcome| outcome != Outcome::Ok);
-    let worked = if has_failed { world.worked_before(&job)? } else { None };
+    let worked = if has_failed { world.last_success(&job)? } else { None };
     let worked = worked.filter(|seen| question.sees(seen));
     let begun = job.stages.submitted.unwrap_or(job.at());
     let from = worked.as_ref().map_or(Time(begun.0 - DEFAULT_US), Seen::at);

@@ -1,7 +1,7 @@
 //! `what_happened` about a node: its last outage, its problems, and the commands that failed there.
 
 use super::period::{Listing, Period};
-use super::question::{Answer, Question};
+use super::question::{Question, WhatHappened};
 use super::reader::{Coverage, RecordQuery};
 use crate::JobError;
 use tiebeam_proto::time::Time;
@@ -14,7 +14,7 @@ const PRESENCE: &[&str] = &["stopped", "silent", "started", "back", "removed"];
 /// Jobs that are named as running when an outage began.
 const RUNNING_MAX: usize = 10;
 
-pub(super) fn answer(question: &Question<'_>, node: u32) -> Result<Answer, JobError> {
+pub(super) fn answer(question: &Question<'_>, node: u32) -> Result<WhatHappened, JobError> {
     let mut failed = 0;
     let mut last_failed = None;
     let listing = |seen: &Seen| {

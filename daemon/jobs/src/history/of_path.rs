@@ -1,7 +1,7 @@
 //! `what_happened` about a path: who gave it its value, and who the one before.
 
-use super::question::{Answer, Question};
-use super::reader::{ChangeQuery, Coverage, Found, RecordQuery};
+use super::question::{Question, WhatHappened};
+use super::reader::{ChangeQuery, Coverage, FoundRecord, RecordQuery};
 use crate::JobError;
 use std::ops::ControlFlow;
 use tiebeam_core::Path;
@@ -27,7 +27,7 @@ struct Changes<'a> {
     left_out: u64,
 }
 
-pub(super) fn answer(question: &Question<'_>, path: &Path) -> Result<Answer, JobError> {
+pub(super) fn answer(question: &Question<'_>, path: &Path) -> Result<WhatHappened, JobError> {
     let mut query = ChangeQuery {
         path: path.clone(),
         last_revision: question.state.config.revision_at(path),
@@ -48,7 +48,7 @@ pub(super) fn answer(question: &Question<'_>, path: &Path) -> Result<Answer, Job
     }
     changes.listed.reverse();
     let rows = rows(&in_order(changes.listed, 0), &question.names);
-    Ok(Answer {
+    Ok(WhatHappened {
         sentences,
         tally: rows.iter().collect(),
         rows,
@@ -76,7 +76,7 @@ impl<'a> Changes<'a> {
         is_new || self.previous.is_some()
     }
 
-    fn take(&mut self, found: Found<'_>) -> ControlFlow<()> {
+    fn take(&mut self, found: FoundRecord<'_>) -> ControlFlow<()> {
         let mut seen = Seen::read(found.canonical);
         seen.change = narrowed(&seen.change, self.path.as_str());
         let is_later = self.question.until.is_some_and(|until| seen.at() > until);

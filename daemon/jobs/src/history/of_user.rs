@@ -1,7 +1,7 @@
 //! `what_happened` about a user: own jobs and logins, cancels, and changes of the account.
 
 use super::period::{Listing, Period};
-use super::question::{Answer, Question};
+use super::question::{Question, WhatHappened};
 use crate::JobError;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::timeline::answers::author;
@@ -15,7 +15,7 @@ pub(super) fn account_changes(seen: &Seen, user: &str) -> Vec<Change> {
     narrowed(&seen.change, &format!("users/{user}"))
 }
 
-pub(super) fn answer(question: &Question<'_>, user: &str) -> Result<Answer, JobError> {
+pub(super) fn answer(question: &Question<'_>, user: &str) -> Result<WhatHappened, JobError> {
     let mut changed = Vec::new();
     let mut deleted = Vec::new();
     let mut cancelled = Vec::new();

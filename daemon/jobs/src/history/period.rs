@@ -3,8 +3,8 @@
 //! Events are kept, because outages are put together from them. Of all other records only the
 //! newest are kept, without their parameters and changes. The older ones are counted.
 
-use super::question::{Answer, Question};
-use super::reader::{Coverage, Found, RecordQuery};
+use super::question::{Question, WhatHappened};
+use super::reader::{Coverage, FoundRecord, RecordQuery};
 use crate::JobError;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -41,7 +41,7 @@ pub(super) struct Period {
     /// The events and the newest other records, in the order in which they happened.
     pub placed: Vec<Placed>,
     /// The rows and counts, without sentences.
-    pub answer: Answer,
+    pub answer: WhatHappened,
 }
 
 struct Collector<'a> {
@@ -92,7 +92,7 @@ impl Period {
 impl Collector<'_> {
     fn take(
         &mut self,
-        found: Found<'_>,
+        found: FoundRecord<'_>,
         listing: &mut impl FnMut(&Seen) -> Listing,
     ) -> ControlFlow<()> {
         let mut seen = Seen::read(found.canonical);
@@ -160,7 +160,7 @@ impl Collector<'_> {
         }
         let mut rows = rows(&placed, &question.names);
         rows.retain(|row| self.listed.contains_key(&row.record));
-        let answer = Answer {
+        let answer = WhatHappened {
             sentences: Vec::new(),
             rows,
             left_out: self.left_out,

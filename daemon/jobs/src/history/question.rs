@@ -32,7 +32,7 @@ pub(super) struct Question<'a> {
 }
 
 /// What a call returns.
-pub(super) struct Answer {
+pub(super) struct WhatHappened {
     pub sentences: Vec<String>,
     pub rows: Vec<Row>,
     pub left_out: u64,
@@ -97,7 +97,7 @@ impl<'a> Question<'a> {
     }
 }
 
-impl Answer {
+impl WhatHappened {
     /// The counts in a sentence. Only a scan of the whole period gives the all-clear.
     pub fn counts(&self, has_live_jobs: bool) -> String {
         let quiet = match self.coverage {

@@ -10,14 +10,14 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
 /// Takes the records of a scan, and ends it by `Break`.
-pub type Visitor<'a> = &'a mut dyn FnMut(Found<'_>) -> ControlFlow<()>;
+pub type Visitor<'a> = &'a mut dyn FnMut(FoundRecord<'_>) -> ControlFlow<()>;
 
 /// The part of a job that reads the history.
 pub type Reading = Box<dyn FnOnce(&dyn HistoryReader) -> Result<Value, JobError> + Send>;
 
 /// A record of a scan.
 #[derive(Clone, Copy, Debug)]
-pub struct Found<'a> {
+pub struct FoundRecord<'a> {
     /// Its number in the chain. A change that is not archived yet has one above the chain's head.
     pub index: u64,
     /// Its canonical JSON.

@@ -2,13 +2,13 @@
 
 use super::about::About;
 use super::period::{Listing, Period};
-use super::question::{Answer, Question};
+use super::question::{Question, WhatHappened};
 use super::{of_job, of_node, of_path, of_user, running};
 use crate::error::{invalid, within};
 use crate::{Job, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::act::PastAct;
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::path::PATH_BYTES_MAX;
 use tiebeam_core::{State, level};
 use tiebeam_proto::RpcError;
@@ -33,10 +33,22 @@ pub(crate) static JOB: Job = Job {
                       says by how much the clock was ahead that a time was corrected from. Who may \
                       not see all jobs gets their own.",
         params: &[
-            Param::may("about", Type::Line, "a path, node, user or job: app/web, n12, 11.951"),
-            Param::may("since", Type::Line, "only what happened then or later, RFC 3339"),
-            Param::may("until", Type::Line, "only what happened then or before, RFC 3339"),
-            Param::may("limit", Type::Int, "rows at most, the newest, 1 to 1000; 200 if not given"),
+            Param::optional(
+                "about",
+                ParamType::Line,
+                "a path, node, user or job: app/web, n12, 11.951",
+            ),
+            Param::optional("since", ParamType::Line, "only what happened then or later, RFC 3339"),
+            Param::optional(
+                "until",
+                ParamType::Line,
+                "only what happened then or before, RFC 3339",
+            ),
+            Param::optional(
+                "limit",
+                ParamType::Int,
+                "rows at most, the newest, 1 to 1000; 200 if not given",
+            ),
         ],
         users: &[],
         groups: &[],
@@ -112,7 +124,7 @@ fn what_happened(question: &Question<'_>) -> Result<Value, JobError> {
     }))
 }
 
-fn of_everything(question: &Question<'_>, has_live_jobs: bool) -> Result<Answer, JobError> {
+fn of_everything(question: &Question<'_>, has_live_jobs: bool) -> Result<WhatHappened, JobError> {
     let Period { placed, mut answer } =
         Period::read(question, question.from(), question.until, |_| Listing::Counted)?;
     answer.sentences = answers::incidents(&placed, &question.names);
@@ -124,7 +136,7 @@ fn of_device(
     question: &Question<'_>,
     device: &str,
     has_live_jobs: bool,
-) -> Result<Answer, JobError> {
+) -> Result<WhatHappened, JobError> {
     let period = Period::read(question, question.from(), question.until, |seen| {
         Listing::counted_if(seen.is_about_device(device))
     })?;

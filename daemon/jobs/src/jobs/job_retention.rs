@@ -3,7 +3,7 @@
 use crate::error::invalid;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::settings::Setting;
 use tiebeam_proto::RpcError;
@@ -27,9 +27,13 @@ pub(crate) static JOB: Job = Job {
                       is less; 0 leaves it to that alone. What is gone does not come back. \
                       Without parameters it changes nothing. Returns the values that hold.",
         params: &[
-            Param::may("keep_days", Type::Int, "days that records of reads are kept"),
-            Param::may("keep_count", Type::Int, "records of reads that are kept"),
-            Param::may("keep_bytes", Type::Int, "bytes of the whole history; 0: no bound here"),
+            Param::optional("keep_days", ParamType::Int, "days that records of reads are kept"),
+            Param::optional("keep_count", ParamType::Int, "records of reads that are kept"),
+            Param::optional(
+                "keep_bytes",
+                ParamType::Int,
+                "bytes of the whole history; 0: no bound here",
+            ),
         ],
         examples: &[r#"{"keep_days": 30, "keep_count": 500000}"#, r#"{}"#],
         locks: |_, _| vec![Lock::write("settings/history")],

@@ -3,7 +3,7 @@
 use crate::error::invalid;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::proposal::Write;
 
 pub(crate) static JOB: Job = Job {
@@ -18,8 +18,12 @@ pub(crate) static JOB: Job = Job {
                       locks; a job that held none is let go of all the same, and its commands' \
                       late ends are not recorded any more.",
         params: &[
-            Param::must("job_id", Type::JobId, "the job that holds them, from lock_list"),
-            Param::must("reason", Type::Line, "how you know that nothing of it runs any more"),
+            Param::mandatory("job_id", ParamType::JobId, "the job that holds them, from lock_list"),
+            Param::mandatory(
+                "reason",
+                ParamType::Line,
+                "how you know that nothing of it runs any more",
+            ),
         ],
         examples: &[r#"{"job_id": "11.89", "reason": "n12 was reinstalled, ticket 4711"}"#],
         precheck: |params| {

@@ -1,12 +1,12 @@
 //! `command_run`: runs a program on nodes.
 
-use crate::batch::{self, Batches, End, on_nodes};
+use crate::batch::{self, Batches, NodeResult, on_nodes};
 use crate::error::{invalid, within};
 use crate::select;
-use crate::{CommandWish, Job, JobError, Run};
+use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
 use tiebeam_core::level;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::CommandRecord;
@@ -32,25 +32,46 @@ pub(crate) static JOB: Job = Job {
                       way. The whole job ends an hour after it was submitted, whatever `timeout_s` \
                       says, unless `deadline_s`, beside `params`, says otherwise.",
         params: &[
-            Param::must("argv", Type::Texts, "program and arguments; the program by its full path"),
-            Param::may("nodes", Type::Nodes, select::ABOUT),
-            Param::may("user", Type::Name, "OS user; the first of exec.users if not given"),
-            Param::may("cwd", Type::Line, "working folder, by its full path"),
-            Param::may("env", Type::TextDict, "variables added to a clean environment, as texts")
+            Param::mandatory(
+                "argv",
+                ParamType::Texts,
+                "program and arguments; the program by its full path",
+            ),
+            Param::optional("nodes", ParamType::Nodes, select::ABOUT),
+            Param::optional(
+                "user",
+                ParamType::Name,
+                "OS user; the first of exec.users if not given",
+            ),
+            Param::optional("cwd", ParamType::Line, "working folder, by its full path"),
+            Param::optional(
+                "env",
+                ParamType::TextDict,
+                "variables added to a clean environment, as texts",
+            )
+            .secret(Secrecy::Secret),
+            Param::optional(
+                "env_public",
+                ParamType::Lines,
+                "names in env whose values are no secrets",
+            ),
+            Param::optional("stdin", ParamType::Text, "what the program reads")
                 .secret(Secrecy::Secret),
-            Param::may("env_public", Type::Lines, "names in env whose values are no secrets"),
-            Param::may("stdin", Type::Text, "what the program reads").secret(Secrecy::Secret),
-            Param::may("timeout_s", Type::Int, "seconds per node, 1 to 86400; 300 if not given"),
-            Param::may(
+            Param::optional(
+                "timeout_s",
+                ParamType::Int,
+                "seconds per node, 1 to 86400; 300 if not given",
+            ),
+            Param::optional(
                 "output_bytes_max",
-                Type::Int,
+                ParamType::Int,
                 "bytes of output that are kept per node; 0: none",
             ),
             batch::BATCH,
             batch::STOP_AFTER_FAILURES,
-            Param::may(
+            Param::optional(
                 "leave",
-                Type::Bool,
+                ParamType::Bool,
                 "let processes run on that the program leaves behind; false: they are ended",
             ),
         ],
@@ -106,7 +127,7 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         .flatten()
         .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
         .collect();
-    let wish = CommandWish {
+    let request = CommandRequest {
         argv: run.texts("argv"),
         user: run.text("user").map(str::to_owned),
         cwd: run.text("cwd").map(str::to_owned),
@@ -116,19 +137,19 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         timeout_s: number("timeout_s").unwrap_or(300),
         output_bytes_max: number("output_bytes_max"),
         leave,
-        ..CommandWish::default()
+        ..CommandRequest::default()
     };
     let each = |node: u32| {
-        let wish = CommandWish { key: format!("run-n{node}"), node, ..wish.clone() };
+        let request = CommandRequest { key: format!("run-n{node}"), node, ..request.clone() };
         let run = run.clone();
         Box::pin(async move {
-            let ended = run.command(wish).await;
+            let ended = run.command(request).await;
             if let Ok(CommandRecord { result, evidence: Some(remark), .. }) = &ended
                 && result == "ok"
             {
                 run.warn(format!("node {node}: {remark}"));
             }
-            End::of(&ended)
+            NodeResult::of(&ended)
         }) as _
     };
     on_nodes(&run, &nodes, Batches::of(&run, nodes.len()), each).await

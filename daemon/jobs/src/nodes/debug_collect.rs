@@ -1,12 +1,12 @@
 //! `debug_collect`: gathers one archive for whoever looks for a fault.
 
 use crate::error::{invalid, within};
-use crate::nodes::journal;
+use crate::nodes::journalctl;
 use crate::select;
-use crate::world::DebugWish;
+use crate::world::DebugRequest;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -28,10 +28,14 @@ pub(crate) static JOB: Job = Job {
                       \"ok\" or why not}}`; if a node does not answer, the job fails and the \
                       archive is written without it.",
         params: &[
-            Param::may("nodes", Type::Nodes, select::ABOUT),
-            Param::may("start_date", Type::Line, "from then on: 2026-11-20T06:00:00Z; a day ago"),
-            Param::may("end_date", Type::Line, "up to then; now if not given"),
-            Param::may("timeout", Type::Int, "seconds per node, 1 to 600; 60"),
+            Param::optional("nodes", ParamType::Nodes, select::ABOUT),
+            Param::optional(
+                "start_date",
+                ParamType::Line,
+                "from then on: 2026-11-20T06:00:00Z; a day ago",
+            ),
+            Param::optional("end_date", ParamType::Line, "up to then; now if not given"),
+            Param::optional("timeout", ParamType::Int, "seconds per node, 1 to 600; 60"),
         ],
         examples: &[r#"{}"#, r#"{"nodes": [11], "start_date": "2026-11-20 06:00:00"}"#],
         deadline_s: Some(1800),
@@ -45,28 +49,28 @@ pub(crate) static JOB: Job = Job {
 fn check(params: &Params) -> Result<(), RpcError> {
     for name in ["start_date", "end_date"] {
         let text = params.get(name).and_then(Value::as_str);
-        if text.is_some_and(|text| journal::seconds(text).is_none()) {
+        if text.is_some_and(|text| journalctl::seconds(text).is_none()) {
             let error = invalid(name, format!("`{name}` must be a time"));
             return Err(error.hint("for example 2026-11-20T06:00:00Z or 2026-11-20 06:00:00"));
         }
     }
-    journal::check_span(params, "start_date", "end_date")?;
+    journalctl::check_span(params, "start_date", "end_date")?;
     within(params, "timeout", 1..=600)
 }
 
 async fn debug_collect(run: Run) -> Result<Value, JobError> {
     let nodes = select::find_nodes(&run, "nodes")?;
     let time = |name: &str| {
-        let seconds = run.text(name).and_then(journal::seconds)?;
+        let seconds = run.text(name).and_then(journalctl::seconds)?;
         seconds.checked_mul(1_000_000).map(Time)
     };
-    let wish = DebugWish {
+    let request = DebugRequest {
         nodes: nodes.clone(),
         from: time("start_date"),
         to: time("end_date"),
         timeout_s: run.int("timeout").and_then(|s| u64::try_from(s).ok()).unwrap_or(TIMEOUT_S),
     };
-    let found = run.world().collect_debug(wish).await?;
+    let found = run.world().collect_debug(request).await?;
     let why = |node: &u32| found.failed.iter().find(|(one, _)| one == node).map(|(_, why)| why);
     let ends: Map<String, Value> = nodes
         .iter()

@@ -1,13 +1,13 @@
 //! `log_collect`: gathers what services wrote to the journal of nodes.
 
-use crate::batch::{self, Batches, End, on_nodes};
+use crate::batch::{self, Batches, NodeResult, on_nodes};
 use crate::error::{invalid, within};
-use crate::nodes::journal::{self, interval, is_identifier, priority, seconds};
+use crate::nodes::journalctl::{self, interval, is_identifier, priority, seconds};
 use crate::nodes::systemctl;
 use crate::select;
-use crate::{CommandWish, Job, JobError, Run};
+use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Type, Way};
+use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -22,17 +22,37 @@ pub(crate) static JOB: Job = Job {
                       truncated}}`, the newest 5,000 lines at most; of more than 64 KiB the lines \
                       in the middle are left out, and a warning says where they are. Always \
                       leaves a record.",
-        way: Way::Long,
+        way: ExecutionMode::Long,
         params: &[
-            Param::must("services", Type::Lines, "units: [sshd, chronyd]"),
-            Param::may("nodes", Type::Nodes, select::ABOUT),
-            Param::may("start_time", Type::Line, "the earliest time"),
-            Param::may("stop_time", Type::Line, "the latest time"),
-            Param::may("default_interval", Type::IntOrLine, "how far back; 1h if not given"),
-            Param::may("error_level", Type::Line, "the least severity: ERR, WARN, NOTICE, INFO"),
-            Param::may("identifier", Type::Line, "only lines with this syslog identifier"),
-            Param::may("tag", Type::Line, "to go on behind the last call: not in this version"),
-            Param::may("timeout_s", Type::Int, "seconds per node, 1 to 3600; 60 if not given"),
+            Param::mandatory("services", ParamType::Lines, "units: [sshd, chronyd]"),
+            Param::optional("nodes", ParamType::Nodes, select::ABOUT),
+            Param::optional("start_time", ParamType::Line, "the earliest time"),
+            Param::optional("stop_time", ParamType::Line, "the latest time"),
+            Param::optional(
+                "default_interval",
+                ParamType::IntOrLine,
+                "how far back; 1h if not given",
+            ),
+            Param::optional(
+                "error_level",
+                ParamType::Line,
+                "the least severity: ERR, WARN, NOTICE, INFO",
+            ),
+            Param::optional(
+                "identifier",
+                ParamType::Line,
+                "only lines with this syslog identifier",
+            ),
+            Param::optional(
+                "tag",
+                ParamType::Line,
+                "to go on behind the last call: not in this version",
+            ),
+            Param::optional(
+                "timeout_s",
+                ParamType::Int,
+                "seconds per node, 1 to 3600; 60 if not given",
+            ),
             batch::BATCH,
             batch::STOP_AFTER_FAILURES,
         ],
@@ -66,7 +86,7 @@ fn check(params: &Params) -> Result<(), RpcError> {
             return Err(error.hint("2026-11-20 04:05:06 (UTC) or 2026-11-20T04:05:06+01:00"));
         }
     }
-    journal::check_span(params, "start_time", "stop_time")?;
+    journalctl::check_span(params, "start_time", "stop_time")?;
     if wrong("default_interval", &|text| interval(text).is_some()) {
         let error = invalid("default_interval", "`default_interval` must be a length of time");
         return Err(error.hint("seconds, or for example 1d 12h"));
@@ -91,23 +111,23 @@ fn check(params: &Params) -> Result<(), RpcError> {
 
 async fn log_collect(run: Run) -> Result<Value, JobError> {
     let nodes = select::select_nodes(&run, "nodes")?;
-    let argv = journal::argv(&run);
+    let argv = journalctl::argv(&run);
     let each = |node: u32| {
-        let wish = systemctl::wish(&run, format!("log-n{node}"), node, &[]);
-        let command = run.command(CommandWish { argv: argv.clone(), ..wish });
+        let request = systemctl::command_request(&run, format!("log-n{node}"), node, &[]);
+        let command = run.command(CommandRequest { argv: argv.clone(), ..request });
         let run = run.clone();
         Box::pin(async move {
             let gathered = command.await;
-            let end = End::of(&gathered);
+            let end = NodeResult::of(&gathered);
             let Some(record) = gathered.ok().filter(|r| r.result == "ok") else { return end };
-            let Some(lines) = journal::lines(&record.output) else {
+            let Some(lines) = journalctl::lines(&record.output) else {
                 return end.failed("it keeps no journal");
             };
             if record.truncated {
                 let whole = format!("`tiebeam file ID --command log-n{node}` prints them all");
                 run.warn(format!("lines of node {node} are left out: {whole}"));
             }
-            End { output: json!({"lines": lines, "truncated": record.truncated}), ..end }
+            NodeResult { output: json!({"lines": lines, "truncated": record.truncated}), ..end }
         }) as _
     };
     on_nodes(&run, &nodes, Batches::of(&run, nodes.len()), each).await

@@ -3,7 +3,7 @@
 
 pub mod command_run;
 pub mod debug_collect;
-mod journal;
+mod journalctl;
 pub mod log_collect;
 pub mod service_list;
 pub mod service_restart;

@@ -1,12 +1,12 @@
 //! `service_list`: lists the services of nodes.
 
-use crate::batch::{self, Batches, End, on_nodes};
+use crate::batch::{self, Batches, NodeResult, on_nodes};
 use crate::error::within;
 use crate::nodes::systemctl;
 use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Type, Way};
+use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,10 +16,14 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{node: [{unit, load, active, sub, description}]}`: every service \
                       that systemd has loaded, running or not. A list too long for a record is \
                       cut in its middle, with a warning.",
-        way: Way::Long,
+        way: ExecutionMode::Long,
         params: &[
-            Param::may("nodes", Type::Nodes, select::ABOUT),
-            Param::may("timeout_s", Type::Int, "seconds per node, 1 to 3600; 60 if not given"),
+            Param::optional("nodes", ParamType::Nodes, select::ABOUT),
+            Param::optional(
+                "timeout_s",
+                ParamType::Int,
+                "seconds per node, 1 to 3600; 60 if not given",
+            ),
             batch::BATCH,
             batch::STOP_AFTER_FAILURES,
         ],
@@ -43,7 +47,7 @@ async fn service_list(run: Run) -> Result<Value, JobError> {
     on_nodes(&run, &nodes, Batches::of(&run, nodes.len()), each).await
 }
 
-async fn list_on(run: &Run, node: u32) -> End {
+async fn list_on(run: &Run, node: u32) -> NodeResult {
     let argv = [
         "systemctl",
         "list-units",
@@ -53,11 +57,12 @@ async fn list_on(run: &Run, node: u32) -> End {
         "--plain",
         "--no-pager",
     ];
-    let listed = run.command(systemctl::wish(run, format!("list-n{node}"), node, &argv)).await;
-    let end = End::of(&listed);
+    let listed =
+        run.command(systemctl::command_request(run, format!("list-n{node}"), node, &argv)).await;
+    let end = NodeResult::of(&listed);
     let Some(record) = listed.ok().filter(|record| record.result == "ok") else { return end };
     if record.truncated {
         run.warn(format!("the list of node {node} is not complete"));
     }
-    End { output: systemctl::read_list(&record), ..end }
+    NodeResult { output: systemctl::read_list(&record), ..end }
 }

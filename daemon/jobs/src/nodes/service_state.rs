@@ -5,7 +5,7 @@ use crate::nodes::systemctl;
 use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Way};
+use tiebeam_core::declaration::{Declaration, ExecutionMode};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{node: {unit, load, active, sub, pid, exit_status, enabled, \
                       since, restarts}}` as systemd tells it. A service that a node does not know \
                       is a failure, with the other nodes' states in the output.",
-        way: Way::Long,
+        way: ExecutionMode::Long,
         params: systemctl::PARAMS,
         examples: &[
             r#"{"service": "sshd"}"#,

@@ -3,13 +3,13 @@
 //! The jobs of services share it. A unit's name is checked before it goes into a command, so it
 //! can be neither an option nor a path.
 
-use crate::batch::{self, Batches, End, on_nodes};
+use crate::batch::{self, Batches, NodeResult, on_nodes};
 use crate::error::{invalid, within};
 use crate::select;
-use crate::{CommandWish, JobError, Run};
+use crate::{CommandRequest, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Param, Params, Type};
+use tiebeam_core::declaration::{Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
@@ -32,14 +32,17 @@ const SUFFIXES: [&str; 11] = [
     "scope",
 ];
 
-const SERVICE: Param =
-    Param::must("service", Type::Line, "the unit: sshd, or sshd.service, or any other suffix");
-const NODES: Param = Param::may("nodes", Type::Nodes, select::ABOUT);
+const SERVICE: Param = Param::mandatory(
+    "service",
+    ParamType::Line,
+    "the unit: sshd, or sshd.service, or any other suffix",
+);
+const NODES: Param = Param::optional("nodes", ParamType::Nodes, select::ABOUT);
 const TIMEOUT: Param =
-    Param::may("timeout_s", Type::Int, "seconds per node, 1 to 3600; 60 if not given");
-const SETTLE: Param = Param::may(
+    Param::optional("timeout_s", ParamType::Int, "seconds per node, 1 to 3600; 60 if not given");
+const SETTLE: Param = Param::optional(
     "settle_s",
-    Type::Int,
+    ParamType::Int,
     "seconds after which the service must still be up, 0 to 3600; 3 if not given",
 );
 
@@ -103,10 +106,10 @@ pub(crate) fn write_lock(state: &State, params: &Params) -> Vec<Lock> {
 }
 
 /// A command of the daemon's own.
-pub(crate) fn wish(run: &Run, key: String, node: u32, argv: &[&str]) -> CommandWish {
+pub(crate) fn command_request(run: &Run, key: String, node: u32, argv: &[&str]) -> CommandRequest {
     let timeout_s = run.int("timeout_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(60);
     let argv = argv.iter().map(|argument| (*argument).to_owned()).collect();
-    CommandWish { key, node, argv, timeout_s, own: true, ..CommandWish::default() }
+    CommandRequest { key, node, argv, timeout_s, own: true, ..CommandRequest::default() }
 }
 
 /// Starts, stops or restarts the service on each node and tells its state after.
@@ -123,7 +126,7 @@ pub(crate) async fn act(run: Run, verb: &'static str) -> Result<Value, JobError>
 
 /// A deferred job has the locks of its call, and labels may name other nodes by now.
 fn check_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
-    let state = run.world().newest();
+    let state = run.world().latest_state();
     let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
     let has = |node| deferred.is_none_or(|job| job.locks.contains(&Lock::service(service, node)));
     match nodes.iter().find(|node| !has(None) && !has(Some(**node))) {
@@ -134,10 +137,10 @@ fn check_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError>
     }
 }
 
-async fn act_on(run: &Run, node: u32, service: &str, verb: &str) -> End {
+async fn act_on(run: &Run, node: u32, service: &str, verb: &str) -> NodeResult {
     let argv = ["systemctl", verb, "--", service];
-    let acted = run.command(wish(run, format!("{verb}-n{node}"), node, &argv)).await;
-    let end = End::of(&acted);
+    let acted = run.command(command_request(run, format!("{verb}-n{node}"), node, &argv)).await;
+    let end = NodeResult::of(&acted);
     if !acted.is_ok_and(|record| ["ok", "failed"].contains(&record.result.as_str())) {
         return end;
     }
@@ -152,19 +155,19 @@ async fn act_on(run: &Run, node: u32, service: &str, verb: &str) -> End {
     output["result"] = json!("failed");
     output["output"] = end.output["output"].clone();
     let why = why_refused(&end);
-    End { output, ..end }.failed(why)
+    NodeResult { output, ..end }.failed(why)
 }
 
 /// The end of a start, once the service had time to fail. One that has ended well by then, as a
 /// oneshot does, has started.
-async fn settled(run: &Run, node: u32, service: &str, begun: End) -> End {
+async fn settled(run: &Run, node: u32, service: &str, begun: NodeResult) -> NodeResult {
     let begun = still_up(begun, service);
     let settle_s = run.int("settle_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(SETTLE_S);
     if begun.outcome != Outcome::Ok || begun.output["active"] == "inactive" || settle_s == 0 {
         return begun;
     }
-    run.world().pause(settle_s.saturating_mul(1_000)).await;
-    let restarts = |end: &End| end.output["restarts"].as_i64();
+    run.world().sleep(settle_s.saturating_mul(1_000)).await;
+    let restarts = |end: &NodeResult| end.output["restarts"].as_i64();
     let mut after = still_up(look_at(run, "settled", node, service).await, service);
     if after.outcome == Outcome::Ok && restarts(&after) > restarts(&begun) {
         after.output["result"] = json!("failed");
@@ -175,7 +178,7 @@ async fn settled(run: &Run, node: u32, service: &str, begun: End) -> End {
 
 /// The end of a start: a service that ended at once is a failure. Between two tries of systemd's
 /// own to start it again it is not `failed`, and does not run either.
-fn still_up(mut after: End, service: &str) -> End {
+fn still_up(mut after: NodeResult, service: &str) -> NodeResult {
     let sub = after.output["sub"].as_str().unwrap_or_default();
     if after.output["active"] != "failed" && !sub.starts_with("auto-restart") {
         return after;
@@ -185,7 +188,7 @@ fn still_up(mut after: End, service: &str) -> End {
 }
 
 /// The exit status, and systemctl's first line: the rest of what it says is advice.
-fn why_refused(end: &End) -> String {
+fn why_refused(end: &NodeResult) -> String {
     let said = end.output["output"].as_str().unwrap_or_default();
     match said.lines().next().map(str::trim) {
         Some(line) if !line.is_empty() => format!("{}: {line}", end.why),
@@ -198,28 +201,28 @@ fn is_unknown(state: &Value) -> bool {
     state["load"] == "not-found" && state["active"] == "inactive"
 }
 
-fn there_is_none(mut after: End, service: &str) -> End {
+fn there_is_none(mut after: NodeResult, service: &str) -> NodeResult {
     after.output["result"] = json!("failed");
     after.failed(format!("there is no service {service}"))
 }
 
 /// The state of the service on a node; a unit that systemd does not know is a failure.
-pub(crate) async fn state_on(run: &Run, node: u32, service: &str) -> End {
+pub(crate) async fn state_on(run: &Run, node: u32, service: &str) -> NodeResult {
     let state = look_at(run, "state", node, service).await;
     if is_unknown(&state.output) { there_is_none(state, service) } else { state }
 }
 
 /// What systemd says of the service on a node. `what` names the look within the job.
-async fn look_at(run: &Run, what: &str, node: u32, service: &str) -> End {
+async fn look_at(run: &Run, what: &str, node: u32, service: &str) -> NodeResult {
     let names: Vec<&str> = PROPERTIES.iter().map(|(property, _)| *property).collect();
     let properties = format!("--property={}", names.join(","));
     let argv = ["systemctl", "show", "--no-pager", &properties, "--", service];
-    let shown = run.command(wish(run, format!("{what}-n{node}"), node, &argv)).await;
-    let end = End::of(&shown);
+    let shown = run.command(command_request(run, format!("{what}-n{node}"), node, &argv)).await;
+    let end = NodeResult::of(&shown);
     let Some(record) = shown.ok().filter(|record| record.result == "ok") else { return end };
     let mut output = read_state(&record.output);
     output["result"] = json!("ok");
-    End { output, ..end }
+    NodeResult { output, ..end }
 }
 
 /// Reads `systemctl show`: lines of `Property=value`.

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use tiebeam_core::admit::check_params;
 use tiebeam_core::genesis::Genesis;
 use tiebeam_core::proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
-use tiebeam_core::{Answer, Path, State, Tree};
+use tiebeam_core::{ApplyResult, Path, State, Tree};
 use tiebeam_proto::record::{Change, CommandRecord, JobRecord, RequestFacts, Stages};
 use tiebeam_proto::{Outcome, RpcError, time::Time};
 
@@ -174,8 +174,8 @@ impl Cluster {
         let index = self.state.applied + 1;
         let (answer, _) = self.state.apply(index, 1, Some(&proposal));
         let record = match answer {
-            Answer::Job { record: Some(record), .. } => record,
-            Answer::Stale => return None,
+            ApplyResult::Job { record: Some(record), .. } => record,
+            ApplyResult::Stale => return None,
             other => panic!("{other:?}"),
         };
         if record.result.result_revision.is_some() {

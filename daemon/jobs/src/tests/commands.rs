@@ -5,7 +5,7 @@ use crate::error::JobError;
 use serde_json::{Value, json};
 use tiebeam_core::admit::check_params;
 use tiebeam_core::lock::Lock;
-use tiebeam_core::state::Doubt;
+use tiebeam_core::state::InDoubtLocks;
 use tiebeam_proto::Outcome::{Cancelled, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
@@ -194,7 +194,7 @@ fn a_service_is_told_after_it_was_started() {
     assert_eq!(ended.output["11"]["active"], "active");
     let asked = cluster.world.take_asked();
     assert_eq!(asked[0].argv, ["systemctl", "start", "--", "web.service"]);
-    assert!(asked.iter().all(|wish| wish.own && wish.timeout_s == 60));
+    assert!(asked.iter().all(|request| request.own && request.timeout_s == 60));
 
     let unknown = "Id=web.service\nLoadState=not-found\nActiveState=inactive\n";
     cluster.world.script("start-n11", Ok(record("start-n11", 11, "failed", "not found")));
@@ -395,7 +395,7 @@ fn locks_in_doubt_are_listed_and_let_go() {
     let mut cluster = Cluster::new();
     let locks = vec![Lock::write("services/web.service")];
     cluster.state.locks_held.take(&locks);
-    let doubt = Doubt {
+    let doubt = InDoubtLocks {
         job: "11.1".to_owned(),
         locks,
         commands: vec![("start-n11".into(), 11)],
@@ -403,7 +403,7 @@ fn locks_in_doubt_are_listed_and_let_go() {
         record_from: 0,
         gone: Vec::new(),
     };
-    let without = Doubt { job: "11.3".to_owned(), locks: Vec::new(), ..doubt.clone() };
+    let without = InDoubtLocks { job: "11.3".to_owned(), locks: Vec::new(), ..doubt.clone() };
     cluster.state.doubts.insert(1, doubt);
     cluster.state.doubts.insert(3, without);
     cluster.state.last_job = 3;

@@ -1,12 +1,12 @@
 //! The registry's rules, and what `device_power` makes of each answer.
 
 use super::cluster::{Cluster, record};
-use crate::{CommandWish, JobError};
+use crate::{CommandRequest, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::{Job, act, fixture, level};
-use tiebeam_devices::cell::Fault;
+use tiebeam_devices::cell::CheckFailureKind;
 use tiebeam_devices::check::Check;
-use tiebeam_devices::order::{Finding, System};
+use tiebeam_devices::probe_protocol::{DeviceReport, System};
 use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
@@ -87,12 +87,19 @@ fn a_rollback_leaves_devices_alone_and_an_older_level_has_none() {
     cluster.exec("root", "device_set", json!({"devices": "d1"})).ended(Declined, "no section");
 }
 
-fn finding(power: &str) -> Finding {
+fn finding(power: &str) -> DeviceReport {
     if power == "silent" {
-        return Finding::missed(&[Check::Power], &Fault::Silent.because("no answer"));
+        return DeviceReport::missed(
+            &[Check::Power],
+            &CheckFailureKind::Silent.because("no answer"),
+        );
     }
     let systems = vec![System { power: Some(power.into()), ..System::default() }];
-    Finding { cells: [(Check::Power, Ok(power.into()))].into(), systems, ..Finding::default() }
+    DeviceReport {
+        cells: [(Check::Power, Ok(power.into()))].into(),
+        systems,
+        ..DeviceReport::default()
+    }
 }
 
 #[test]
@@ -135,5 +142,5 @@ fn the_power_that_is_read_decides_and_a_second_run_sends_the_same() {
 fn a_command_without_an_act_is_written_as_the_first_release_wrote_it() {
     let released = json!({"key": "", "node": 0, "argv": [], "user": null, "cwd": null, "env": {},
         "stdin": "", "timeout_s": 0, "output_bytes_max": null, "own": false});
-    assert_eq!(json!(CommandWish::default()), released);
+    assert_eq!(json!(CommandRequest::default()), released);
 }

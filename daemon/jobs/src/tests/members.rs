@@ -61,18 +61,18 @@ fn join(cluster: &Cluster, key: &str, more: Value) -> Plan {
 }
 
 /// What apply does with a plan that changes a member.
-fn seat(cluster: &mut Cluster, plan: &Plan) {
+fn role(cluster: &mut Cluster, plan: &Plan) {
     let change = plan.member.as_ref().expect("it changes a member");
     assert!(cluster.state.can_change(change), "{change:?}");
-    let seats = &mut cluster.state.members;
+    let roles = &mut cluster.state.members;
     match change.clone() {
         MemberChange::Add { node, raft_id, key_hash } => {
             let member = Member { raft_id, key_hash, voter: false, joining: false, since: 9 };
-            seats.insert(node, member);
+            roles.insert(node, member);
         }
-        MemberChange::Promote { node, .. } => seats.get_mut(&node).unwrap().voter = true,
-        MemberChange::Demote { node, .. } => seats.get_mut(&node).unwrap().voter = false,
-        MemberChange::Remove { node, .. } => drop(seats.remove(&node)),
+        MemberChange::Promote { node, .. } => roles.get_mut(&node).unwrap().voter = true,
+        MemberChange::Demote { node, .. } => roles.get_mut(&node).unwrap().voter = false,
+        MemberChange::Remove { node, .. } => drop(roles.remove(&node)),
     }
     cluster.state.config = {
         let mut config = cluster.state.config.clone();
@@ -116,7 +116,7 @@ fn a_token_is_shown_to_its_issuer_alone_and_lets_one_node_in() {
         Some(json!({"nid": 14, "role": "learner"}).into()),
         "three vote already"
     );
-    seat(&mut cluster, &added);
+    role(&mut cluster, &added);
     assert_eq!(cluster.value("nodes/14/name"), Some(json!("n14")));
     assert_eq!(cluster.state.members[&14].key_hash, "k14");
     let again = join(&cluster, "k14", json!({"nid": 14}));
@@ -187,7 +187,7 @@ fn a_node_goes_only_if_the_others_can_decide_without_it() {
     let forced = plan(&cluster, "node_remove", json!({"nid": 13, "force": true}));
     ended(&forced, Well, "");
     ended(&plan(&cluster, "node_remove", json!({"nid": 12})), Well, "");
-    seat(&mut cluster, &forced);
+    role(&mut cluster, &forced);
     assert_eq!(cluster.value("nodes/13"), None);
     let alone = alone();
     let params = json!({"nid": 11, "force": true});
@@ -214,7 +214,7 @@ fn several_nodes_are_removed_by_a_job_each_and_the_master_last() {
         assert_eq!(locks(json!({"nid": several})), 0, "its parts take the lock");
     }
     let demoted = plan(&cluster, "node_demote", json!({"nid": 13}));
-    seat(&mut cluster, &demoted);
+    role(&mut cluster, &demoted);
     let some = plan(&cluster, "node_remove", json!({"nid": [11, 13]}));
     ended(&some, Well, "");
     let told = |node: &str| json!({"result": "ok", "job": node, "voters": 2});
@@ -250,11 +250,11 @@ fn what_ends_in_the_middle_says_which_nodes_are_gone() {
         let mut cluster = three();
         for node in [12, 13] {
             let demoted = plan(&cluster, "node_demote", json!({"nid": node}));
-            seat(&mut cluster, &demoted);
+            role(&mut cluster, &demoted);
         }
         cluster.world.parts_end.lock().unwrap().insert("remove-n13".to_owned(), end);
-        let wish = json!({"nid": [12, 13, 14]});
-        ended(&plan(&cluster, "node_remove", wish), Failed, "`nid`: no node");
+        let request = json!({"nid": [12, 13, 14]});
+        ended(&plan(&cluster, "node_remove", request), Failed, "`nid`: no node");
         cluster.state.config = {
             let entry = json!({"id": 14, "name": "n14", "role": "learner"});
             let at = tiebeam_core::State::node_path(14);
@@ -272,16 +272,16 @@ fn what_ends_in_the_middle_says_which_nodes_are_gone() {
 #[test]
 fn a_removal_that_goes_on_elsewhere_does_not_decide_anew() {
     let cluster = three();
-    let wish = json!({"nid": [11, 13]});
-    ended(&plan(&cluster, "node_remove", wish.clone()), Well, "");
+    let request = json!({"nid": [11, 13]});
+    ended(&plan(&cluster, "node_remove", request.clone()), Well, "");
     assert_eq!(removed(&cluster), ["13", "11"]);
     // The master is lost while node 13 goes: with 12 alone the same wish would be declined.
     cluster.world.master.store(12, Relaxed);
     cluster.world.offline.lock().unwrap().extend([11, 12]);
-    let again = cluster.plan("root", find("node_remove").unwrap(), wish.clone(), false);
+    let again = cluster.plan("root", find("node_remove").unwrap(), request.clone(), false);
     ended(&again, Well, "");
     assert_eq!(removed(&cluster), ["13", "11"], "in the order of the first run");
-    ended(&plan(&cluster, "node_remove", wish), Declined, "no majority");
+    ended(&plan(&cluster, "node_remove", request), Declined, "no majority");
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn the_master_leaves_its_place_before_it_goes() {
         cluster.world.master.store(12, Relaxed);
         let there = plan(&cluster, job, json!({"nid": 11}));
         ended(&there, Well, "");
-        assert_eq!(there.member.unwrap().seat().0, 11 << 16 | 1);
+        assert_eq!(there.member.unwrap().role().0, 11 << 16 | 1);
         cluster.world.master.store(11, Relaxed);
     }
 }
@@ -304,12 +304,12 @@ fn the_master_s_place_goes_to_one_that_is_wanted() {
     let cluster = three();
     ended(&plan(&cluster, "master_change", json!({"nids": [12, 11]})), Well, "");
     assert!(cluster.world.handed.lock().unwrap().is_empty(), "the master is one of them");
-    let wish = json!({"nids": ["n13", 12]});
-    ended(&plan(&cluster, "master_change", wish.clone()), Failed, "goes on");
+    let request = json!({"nids": ["n13", 12]});
+    ended(&plan(&cluster, "master_change", request.clone()), Failed, "goes on");
     assert_eq!(cluster.world.handed.lock().unwrap().pop(), Some(vec![13, 12]));
     ended(&plan(&cluster, "master_change", json!({})), Failed, "goes on");
     cluster.world.master.store(12, Relaxed);
-    for params in [wish, json!({})] {
+    for params in [request, json!({})] {
         let done = plan(&cluster, "master_change", params);
         assert_eq!(done.output, Some(json!({"master": 12, "was": 11}).into()));
     }
@@ -326,7 +326,7 @@ fn learners_become_voters_when_they_have_caught_up() {
     ended(&plan(&cluster, "node_promote", json!({"nid": 12})), Failed, "a voter already");
     let demoted = plan(&cluster, "node_demote", json!({"nid": 12}));
     ended(&demoted, Well, "");
-    seat(&mut cluster, &demoted);
+    role(&mut cluster, &demoted);
     assert_eq!(cluster.value("nodes/12/role"), Some(json!("learner")));
     ended(&plan(&cluster, "node_demote", json!({"nid": 12})), Failed, "a learner already");
     cluster.world.silent.lock().unwrap().push(12);
@@ -338,7 +338,7 @@ fn learners_become_voters_when_they_have_caught_up() {
     cluster.world.late.lock().unwrap().push(12);
     let promoted = plan(&cluster, "node_promote", json!({"nid": 12}));
     assert_eq!(promoted.output, Some(json!({"nid": 12, "voters": 3}).into()));
-    seat(&mut cluster, &promoted);
+    role(&mut cluster, &promoted);
     assert_eq!(cluster.value("nodes/12/role"), Some(json!("voter")));
 }
 
@@ -426,8 +426,8 @@ fn retention_is_three_settings() {
     let values = cluster.exec("admin", "job_retention", json!({})).ok();
     let defaults = json!({"keep_days": 7, "keep_count": 100_000, "keep_bytes": 0});
     assert_eq!((values.output, values.revision), (defaults, None));
-    let wish = json!({"keep_days": 30, "keep_bytes": 1 << 30});
-    let values = cluster.exec("admin", "job_retention", wish).ok().output;
+    let request = json!({"keep_days": 30, "keep_bytes": 1 << 30});
+    let values = cluster.exec("admin", "job_retention", request).ok().output;
     assert_eq!(values, json!({"keep_days": 30, "keep_count": 100_000, "keep_bytes": 1 << 30}));
     assert_eq!(cluster.value("settings/history/reads_keep_days"), Some(json!(30)));
     let wrong = cluster.refusal("job_retention", json!({"keep_days": 0}));
@@ -437,13 +437,13 @@ fn retention_is_three_settings() {
 #[test]
 fn an_archive_without_a_node_is_told_as_a_failure() {
     let cluster = three();
-    let wish = json!({"nodes": [11, 12], "start_date": "1970-01-01 00:00:02"});
-    let whole = plan(&cluster, "debug_collect", wish.clone());
+    let request = json!({"nodes": [11, 12], "start_date": "1970-01-01 00:00:02"});
+    let whole = plan(&cluster, "debug_collect", request.clone());
     let file = "/debug/Some(2000000)-None";
     let told = json!({"file": file, "node": 11, "bytes": 7, "nodes": {"11": "ok", "12": "ok"}});
     assert_eq!(whole.output, Some(told.into()));
     cluster.world.silent.lock().unwrap().push(12);
-    let part = plan(&cluster, "debug_collect", wish);
+    let part = plan(&cluster, "debug_collect", request);
     ended(&part, Failed, "without node 12");
     assert_eq!(part.output.unwrap()["nodes"], json!({"11": "ok", "12": "no answer"}));
     let wrong = cluster.refusal("debug_collect", json!({"end_date": "yesterday"}));

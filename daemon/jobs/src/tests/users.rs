@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::world::hex;
 use crate::{USER_INIT, find};
 use serde_json::json;
-use tiebeam_core::proposal::Needs;
+use tiebeam_core::proposal::RequiredRights;
 use tiebeam_proto::Outcome::{Declined, Failed, Ok as Well};
 
 /// The fake world derives this secret's hash for alice.
@@ -187,7 +187,7 @@ fn a_right_is_checked_as_a_call_is() {
     }
     let unknown = cluster.refusal("right_check", json!({"job": "nonsense"}));
     assert_eq!(unknown.field.as_deref(), Some("job"));
-    let expected = Needs {
+    let expected = RequiredRights {
         scope: None,
         users: vec!["root".into()],
         self_user: Some("alice".into()),

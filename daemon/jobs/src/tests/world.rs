@@ -1,11 +1,14 @@
 //! A world that does what it was told: commands by a script, history by hand.
 
 use crate::error::JobError;
-use crate::reader::{ChangeQuery, Coverage, Found, HistoryReader, Reading, RecordQuery, Visitor};
-use crate::world::{
-    CertificateOffer, CheckedCertificate, DebugFound, DebugWish, DerivedSecret, Part, SealedSecret,
+use crate::reader::{
+    ChangeQuery, Coverage, FoundRecord, HistoryReader, Reading, RecordQuery, Visitor,
 };
-use crate::{CommandWish, World};
+use crate::world::{
+    CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
+    SealedSecret,
+};
+use crate::{CommandRequest, World};
 use futures_util::future::{BoxFuture, ready};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -13,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use tiebeam_core::{Path, State, Tree};
-use tiebeam_devices::cell::Fault;
-use tiebeam_devices::order::{Finding, Question, Survey, Surveyed};
+use tiebeam_devices::cell::CheckFailureKind;
+use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, SurveyResult};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -28,9 +31,9 @@ pub(super) struct FakeWorld {
     /// What commands end with, by key; every other one ends well.
     script: Mutex<BTreeMap<String, Result<CommandRecord, JobError>>>,
     /// What was asked for, in order.
-    asked: Mutex<Vec<CommandWish>>,
+    asked: Mutex<Vec<CommandRequest>>,
     /// What surveys find of their first device, one after the other.
-    pub findings: Mutex<VecDeque<Finding>>,
+    pub findings: Mutex<VecDeque<DeviceReport>>,
     /// The job in State, for functions that ask.
     pub own_job: Mutex<Option<Arc<tiebeam_core::Job>>>,
     /// Cluster time; a second passes with each survey.
@@ -38,7 +41,7 @@ pub(super) struct FakeWorld {
     /// What parts end with, by key; every other one ends well.
     pub parts_end: Mutex<BTreeMap<String, Result<Outcome, JobError>>>,
     /// Parts that were asked for, in order.
-    pub parts: Mutex<Vec<Part>>,
+    pub parts: Mutex<Vec<ChildJob>>,
     /// What was recorded.
     pub recorded: Mutex<BTreeMap<String, Value>>,
     /// Records and trees by revision.
@@ -71,22 +74,22 @@ impl FakeWorld {
         self.script.lock().unwrap().insert(key.to_owned(), end);
     }
 
-    pub fn take_asked(&self) -> Vec<CommandWish> {
+    pub fn take_asked(&self) -> Vec<CommandRequest> {
         std::mem::take(&mut self.asked.lock().unwrap())
     }
 
     pub fn keys_asked(&self) -> Vec<String> {
-        self.take_asked().into_iter().map(|wish| wish.key).collect()
+        self.take_asked().into_iter().map(|request| request.key).collect()
     }
 }
 
-fn well(wish: &CommandWish) -> CommandRecord {
-    let output = match wish.argv.get(1).map(String::as_str) {
+fn well(request: &CommandRequest) -> CommandRecord {
+    let output = match request.argv.get(1).map(String::as_str) {
         Some("show") => "Id=x.service\nLoadState=loaded\nActiveState=active\nSubState=running\n",
         Some("list-units") => "x.service loaded active running The service x\n",
         _ => "done\n",
     };
-    super::cluster::record(&wish.key, wish.node, "ok", output)
+    super::cluster::record(&request.key, request.node, "ok", output)
 }
 
 impl HistoryReader for FakeWorld {
@@ -103,7 +106,7 @@ impl HistoryReader for FakeWorld {
                 |change| tiebeam_proto::timeline::answers::touches(change, query.path.as_str());
             let canonical = &serde_json::to_vec(&*record).unwrap();
             if record.change.iter().any(touches)
-                && visit(Found { index, canonical, off_us: 0 }).is_break()
+                && visit(FoundRecord { index, canonical, off_us: 0 }).is_break()
             {
                 break;
             }
@@ -125,14 +128,16 @@ impl World for FakeWorld {
         Time(1_800_000_000_000_000)
     }
 
-    fn survey(&self, _: u32, survey: Survey) -> BoxFuture<'static, Surveyed> {
+    fn survey(&self, _: u32, survey: Survey) -> BoxFuture<'static, SurveyResult> {
         self.clock_s.fetch_add(1, Relaxed);
-        if survey.question == Question::Machine {
+        if survey.question == SurveyKind::Machine {
             return Box::pin(ready(Ok(BTreeMap::new())));
         }
         let next = self.findings.lock().unwrap().pop_front();
         let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
-        Box::pin(ready(found.ok_or_else(|| Fault::Failed.because("nothing is scripted"))))
+        Box::pin(ready(
+            found.ok_or_else(|| CheckFailureKind::Failed.because("nothing is scripted")),
+        ))
     }
 
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
@@ -203,7 +208,7 @@ impl World for FakeWorld {
         Box::pin(ready(!self.silent.lock().unwrap().contains(&node)))
     }
 
-    fn check_certificate(&self, offer: &CertificateOffer) -> Result<CheckedCertificate, JobError> {
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
         if offer.names != ["127.0.0.11", "127.0.0.12", "127.0.0.13"] {
             return Err(JobError::Failed(format!("the names are {:?}", offer.names)));
         }
@@ -224,7 +229,7 @@ impl World for FakeWorld {
         Ok(None)
     }
 
-    fn worked_before(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
+    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
         Ok(None)
     }
 
@@ -232,16 +237,19 @@ impl World for FakeWorld {
         Box::pin(ready(Ok(json!({"records": 3}))))
     }
 
-    fn command(&self, wish: CommandWish) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        let scripted = self.script.lock().unwrap().get(&wish.key).cloned();
-        let end = scripted.unwrap_or_else(|| Ok(well(&wish)));
-        self.asked.lock().unwrap().push(wish);
+    fn command(
+        &self,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+        let scripted = self.script.lock().unwrap().get(&request.key).cloned();
+        let end = scripted.unwrap_or_else(|| Ok(well(&request)));
+        self.asked.lock().unwrap().push(request);
         Box::pin(ready(end))
     }
 
-    fn unasked(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         let known = self.asked.lock().unwrap();
-        known.iter().map(|wish| &wish.key).find(|key| !asked.contains(*key)).cloned()
+        known.iter().map(|request| &request.key).find(|key| !asked.contains(*key)).cloned()
     }
 
     fn recorded(&self, key: &str) -> Option<Value> {
@@ -254,7 +262,7 @@ impl World for FakeWorld {
         Box::pin(ready(Ok(first)))
     }
 
-    fn part(&self, part: Part) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+    fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
         let scripted = self.parts_end.lock().unwrap().get(&part.key).cloned();
         let mut parts = self.parts.lock().unwrap();
         let at = parts.iter().position(|known| known.key == part.key).unwrap_or(parts.len());
@@ -270,7 +278,7 @@ impl World for FakeWorld {
         Ok(hex("authority"))
     }
 
-    fn newest(&self) -> Arc<State> {
+    fn latest_state(&self) -> Arc<State> {
         self.newest.lock().unwrap().clone()
     }
 
@@ -278,7 +286,7 @@ impl World for FakeWorld {
         !self.silent.lock().unwrap().contains(&node)
     }
 
-    fn pause(&self, _: u64) -> BoxFuture<'static, ()> {
+    fn sleep(&self, _: u64) -> BoxFuture<'static, ()> {
         let late = std::mem::take(&mut *self.late.lock().unwrap());
         self.offline.lock().unwrap().retain(|node| !late.contains(node));
         Box::pin(ready(()))
@@ -288,17 +296,20 @@ impl World for FakeWorld {
         11
     }
 
-    fn hand_over(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
+    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
         self.handed.lock().unwrap().push(to.to_vec());
         Box::pin(ready(Ok(())))
     }
 
-    fn collect_debug(&self, wish: DebugWish) -> BoxFuture<'static, Result<DebugFound, JobError>> {
+    fn collect_debug(
+        &self,
+        request: DebugRequest,
+    ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
         let silent = self.silent.lock().unwrap();
-        let failed = wish.nodes.iter().filter(|node| silent.contains(*node));
+        let failed = request.nodes.iter().filter(|node| silent.contains(*node));
         let failed = failed.map(|node| (*node, "no answer".to_owned())).collect();
-        let file = format!("/debug/{:?}-{:?}", wish.from.map(|t| t.0), wish.to.map(|t| t.0));
-        Box::pin(ready(Ok(DebugFound { file, bytes: 7, failed })))
+        let file = format!("/debug/{:?}-{:?}", request.from.map(|t| t.0), request.to.map(|t| t.0));
+        Box::pin(ready(Ok(DebugArchive { file, bytes: 7, failed })))
     }
 
     fn progress(&self, percent: u8, _: &str) {

@@ -4,7 +4,7 @@ use crate::error::within;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 
@@ -16,8 +16,12 @@ pub(crate) static JOB: Job = Job {
         description: "A group of your own gives no rights by itself: jobs name the built-in groups \
                       (group_list shows them).",
         params: &[
-            Param::must("groupname", Type::Name, "small letters, digits, _ and -; 32 at most"),
-            Param::must("groupid", Type::Int, "numeric id that no other group has"),
+            Param::mandatory(
+                "groupname",
+                ParamType::Name,
+                "small letters, digits, _ and -; 32 at most",
+            ),
+            Param::mandatory("groupid", ParamType::Int, "numeric id that no other group has"),
         ],
         examples: &[r#"{"groupname": "operators", "groupid": 2001}"#],
         locks: |_, params| {

@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::schema::BUILT_IN_GROUPS;
@@ -19,8 +19,8 @@ pub(crate) static JOB: Job = Job {
         description: "Refused while a user is in the group (user_modify takes users out), and for \
                       the groups that are built in.",
         params: &[
-            Param::must("groupname", Type::Name, "which, by name").or(&["groupid"]),
-            Param::may("groupid", Type::Int, "which, by numeric id"),
+            Param::mandatory("groupname", ParamType::Name, "which, by name").or(&["groupid"]),
+            Param::optional("groupid", ParamType::Int, "which, by numeric id"),
         ],
         examples: &[r#"{"groupname": "operators"}"#, r#"{"groupid": 2001}"#],
         locks: |_, params| match params.get("groupname").and_then(Value::as_str) {

@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -13,8 +13,8 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{name, id, users}`; `users` are those that have it as their first \
                       or an additional group.",
         params: &[
-            Param::must("groupname", Type::Name, "which, by name").or(&["groupid"]),
-            Param::may("groupid", Type::Int, "which, by numeric id"),
+            Param::mandatory("groupname", ParamType::Name, "which, by name").or(&["groupid"]),
+            Param::optional("groupid", ParamType::Int, "which, by numeric id"),
         ],
         examples: &[r#"{"groupname": "exaadm"}"#, r#"{"groupid": 499}"#],
         ..Declaration::READ

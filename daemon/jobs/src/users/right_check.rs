@@ -4,7 +4,7 @@ use crate::error::invalid;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
 use tiebeam_core::admit::check_params;
-use tiebeam_core::declaration::{Declaration, Param, Params, Principal, Secrecy, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal, Secrecy};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -17,10 +17,15 @@ pub(crate) static JOB: Job = Job {
                       check that a call goes through. About somebody else only root and members of \
                       exaadm may ask.",
         params: &[
-            Param::must("job", Type::Name, "the job's name"),
-            Param::may("username", Type::Name, "whom it is about; the caller if not given"),
+            Param::mandatory("job", ParamType::Name, "the job's name"),
+            Param::optional(
+                "username",
+                ParamType::Name,
+                "whom it is about; the caller if not given",
+            ),
             // A password may be among them.
-            Param::may("params", Type::Dict, "the job's parameters").secret(Secrecy::Secret),
+            Param::optional("params", ParamType::Dict, "the job's parameters")
+                .secret(Secrecy::Secret),
         ],
         everyone: true,
         examples: &[
@@ -60,7 +65,7 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
     let asked = Principal { user, ..run.principal() };
     let needs = crate::needs_of(&state, asked, &job.declaration, &admitted);
-    Ok(match (state.may(user, &needs), guarded) {
+    Ok(match (state.authorize(user, &needs), guarded) {
         (Ok(_), Some(why)) => json!({"allowed": false, "why": why}),
         (Ok(rule), None) => json!({"allowed": true, "rule": rule.to_string()}),
         (Err(denied), _) => json!({"allowed": false, "why": denied.to_string()}),

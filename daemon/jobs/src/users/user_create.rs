@@ -4,7 +4,7 @@ use crate::error::within;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
 use tiebeam_core::proposal::Write;
 use tiebeam_core::tree::Node;
 use tiebeam_proto::RpcError;
@@ -26,15 +26,27 @@ pub(crate) static JOB: Job = Job {
                       which is replaced at the first login; one that begins with `!` is locked, as \
                       `*` is. What the user may do is decided by the groups.",
         params: &[
-            Param::must("username", Type::Name, "small letters, digits, _ and -; 32 at most"),
-            Param::must("userid", Type::Int, "numeric id that no other user has: 1001"),
-            Param::must("group", Type::IntOrLine, "first group, by name or id: exausers"),
-            Param::may("password", Type::Line, "password, or a hash with encode_passwd: false")
-                .secret(Secrecy::Password),
-            Param::may("login_enabled", Type::Bool, "whether the user may log in; true"),
-            Param::may("additional_groups", Type::Lines, "further groups: [monitor]"),
-            Param::may("authorized_keys", Type::Lines, "public keys, one text each"),
-            Param::may("encode_passwd", Type::Bool, "false: `password` is a ready hash; true"),
+            Param::mandatory(
+                "username",
+                ParamType::Name,
+                "small letters, digits, _ and -; 32 at most",
+            ),
+            Param::mandatory("userid", ParamType::Int, "numeric id that no other user has: 1001"),
+            Param::mandatory("group", ParamType::IntOrLine, "first group, by name or id: exausers"),
+            Param::optional(
+                "password",
+                ParamType::Line,
+                "password, or a hash with encode_passwd: false",
+            )
+            .secret(Secrecy::Password),
+            Param::optional("login_enabled", ParamType::Bool, "whether the user may log in; true"),
+            Param::optional("additional_groups", ParamType::Lines, "further groups: [monitor]"),
+            Param::optional("authorized_keys", ParamType::Lines, "public keys, one text each"),
+            Param::optional(
+                "encode_passwd",
+                ParamType::Bool,
+                "false: `password` is a ready hash; true",
+            ),
         ],
         examples: &[
             r#"{"username": "alice", "userid": 1001, "group": "exausers"}"#,

@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::proposal::Write;
 
 pub(crate) static JOB: Job = Job {
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
                       the name. Jobs of the user that run go on, waiting ones are declined. The \
                       last user who can administer and the user root cannot be deleted. \
                       user_modify with login_enabled: false locks a user out and keeps the entry.",
-        params: &[Param::must("username", Type::Name, "whom")],
+        params: &[Param::mandatory("username", ParamType::Name, "whom")],
         examples: &[r#"{"username": "alice"}"#],
         locks: users::write_lock,
         ..Declaration::MODIFY

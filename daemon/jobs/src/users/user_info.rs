@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -14,8 +14,8 @@ pub(crate) static JOB: Job = Job {
                       authorized_keys, has_password}`. Every user may see themself, by \
                       `username`. Passwords are shown to nobody.",
         params: &[
-            Param::must("username", Type::Name, "whom, by name").or(&["userid"]),
-            Param::may("userid", Type::Int, "whom, by numeric id"),
+            Param::mandatory("username", ParamType::Name, "whom, by name").or(&["userid"]),
+            Param::optional("userid", ParamType::Int, "whom, by numeric id"),
         ],
         self_param: Some("username"),
         examples: &[r#"{"username": "alice"}"#, r#"{"userid": 1001}"#],

@@ -8,7 +8,7 @@ use crate::{Job, JobError, Run};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, Params, Secrecy, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
 use tiebeam_core::lock::Lock;
 
 /// The job behind the method `user_init`.
@@ -19,10 +19,15 @@ pub static USER_INIT: Job = Job {
         summary: "Set the first password of a user",
         description: "Uses the one-time secret that user_create returned, once, within 72 hours.",
         params: &[
-            Param::must("name", Type::Name, "whose"),
-            Param::must("one_time_secret", Type::Line, "the secret that user_create returned")
+            Param::mandatory("name", ParamType::Name, "whose"),
+            Param::mandatory(
+                "one_time_secret",
+                ParamType::Line,
+                "the secret that user_create returned",
+            )
+            .secret(Secrecy::Password),
+            Param::mandatory("password", ParamType::Line, "the new password")
                 .secret(Secrecy::Password),
-            Param::must("password", Type::Line, "the new password").secret(Secrecy::Password),
         ],
         users: &[],
         groups: &[],

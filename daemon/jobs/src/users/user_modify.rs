@@ -4,7 +4,7 @@ use crate::error::invalid;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, Params, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -18,11 +18,15 @@ pub(crate) static JOB: Job = Job {
                       cannot be disabled or taken out of exaadm, and only root changes root. \
                       Returns the diff.",
         params: &[
-            Param::must("username", Type::Name, "whom"),
-            Param::may("group", Type::IntOrLine, "the new first group, by name or id"),
-            Param::may("login_enabled", Type::Bool, "false locks the user out"),
-            Param::may("additional_groups", Type::Lines, "all further groups; [] for none"),
-            Param::may("authorized_keys", Type::Lines, "all public keys; [] for none"),
+            Param::mandatory("username", ParamType::Name, "whom"),
+            Param::optional("group", ParamType::IntOrLine, "the new first group, by name or id"),
+            Param::optional("login_enabled", ParamType::Bool, "false locks the user out"),
+            Param::optional(
+                "additional_groups",
+                ParamType::Lines,
+                "all further groups; [] for none",
+            ),
+            Param::optional("authorized_keys", ParamType::Lines, "all public keys; [] for none"),
         ],
         examples: &[
             r#"{"username": "alice", "login_enabled": false}"#,

@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, Secrecy, Type};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Secrecy};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,9 +16,14 @@ pub(crate) static JOB: Job = Job {
                       ready hash: an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash, which \
                       is replaced at the first login. Only root sets the password of root.",
         params: &[
-            Param::must("username", Type::Name, "whose"),
-            Param::must("password", Type::Line, "the new password").secret(Secrecy::Password),
-            Param::may("encode_passwd", Type::Bool, "false: `password` is a ready hash; true"),
+            Param::mandatory("username", ParamType::Name, "whose"),
+            Param::mandatory("password", ParamType::Line, "the new password")
+                .secret(Secrecy::Password),
+            Param::optional(
+                "encode_passwd",
+                ParamType::Bool,
+                "false: `password` is a ready hash; true",
+            ),
         ],
         self_param: Some("username"),
         examples: &[r#"{"username": "alice", "password": "your-password"}"#],

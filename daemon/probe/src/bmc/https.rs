@@ -1,7 +1,7 @@
 //! HTTP to one BMC: only to the trusted key, with bounded answers, and with a session if needed.
 
 use super::redfish::ROOT;
-use super::{Conversation, Purpose, tls};
+use super::{BmcOperation, Conversation, tls};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tiebeam_devices::cell::{self, Fault, Miss, text};
+use tiebeam_devices::cell::{self, CheckFailure, CheckFailureKind, text};
 use tiebeam_devices::entry::Bmc;
 
 /// The largest system of the recorded BMCs has a fiftieth of this.
@@ -72,12 +72,12 @@ pub struct Client<'a> {
     link: Link,
 }
 
-fn broken(error: impl std::fmt::Display) -> Miss {
-    Fault::Failed.because(format!("HTTP to the BMC failed: {error}"))
+fn broken(error: impl std::fmt::Display) -> CheckFailure {
+    CheckFailureKind::Failed.because(format!("HTTP to the BMC failed: {error}"))
 }
 
-fn changed() -> Miss {
-    Fault::Changed.because("the BMC's certificate has changed; see device_trust")
+fn changed() -> CheckFailure {
+    CheckFailureKind::Changed.because("the BMC's certificate has changed; see device_trust")
 }
 
 /// The path of a link. A host in the link is dropped: requests go to the trusted BMC or nowhere.
@@ -96,7 +96,7 @@ pub fn location(answer: &Response<Value>) -> Option<String> {
 }
 
 impl Link {
-    async fn adopt(&mut self, peer: tls::Peer) -> Result<(), Miss> {
+    async fn adopt(&mut self, peer: tls::Peer) -> Result<(), CheckFailure> {
         if peer.key != self.key {
             return Err(changed());
         }
@@ -109,7 +109,7 @@ impl Link {
         Ok(())
     }
 
-    async fn sender(&mut self) -> Result<SendRequest<Body>, Miss> {
+    async fn sender(&mut self) -> Result<SendRequest<Body>, CheckFailure> {
         if let Some(mut sender) = self.open.take()
             && sender.ready().await.is_ok()
         {
@@ -126,7 +126,7 @@ impl Link {
         method: Method,
         link: &str,
         Payload { about, body, if_match }: Payload,
-    ) -> Result<Response<Value>, Miss> {
+    ) -> Result<Response<Value>, CheckFailure> {
         let limit = if method == Method::POST { self.limit.max(ACTION) } else { self.limit };
         let path = path_of(link).ok_or_else(|| broken("a link is no path"))?;
         let host = self.bmc.address.to_string();
@@ -148,7 +148,9 @@ impl Link {
             let bytes = match Limited::new(body, BODY_BYTES_MAX).collect().await {
                 Ok(body) => body.to_bytes(),
                 Err(error) if error.is::<LengthLimitError>() => {
-                    return Err(Fault::Failed.because("the BMC's answer is larger than 1 MiB"));
+                    return Err(
+                        CheckFailureKind::Failed.because("the BMC's answer is larger than 1 MiB")
+                    );
                 }
                 Err(error) => return Err(broken(error)),
             };
@@ -161,7 +163,7 @@ impl Link {
             Ok(Response::from_parts(head, body))
         };
         let silent = |_| {
-            Fault::Silent
+            CheckFailureKind::Silent
                 .because(format!("the BMC did not answer within {limit:?}; see bmc.answer_s"))
         };
         let answer = tokio::time::timeout(limit, exchange).await.map_err(silent)??;
@@ -169,7 +171,7 @@ impl Link {
         Ok(answer)
     }
 
-    async fn follow(&mut self, path: &str) -> Result<Response<Value>, Miss> {
+    async fn follow(&mut self, path: &str) -> Result<Response<Value>, CheckFailure> {
         let mut link = path.to_owned();
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.send(Method::GET, &link, Payload::default()).await?;
@@ -178,7 +180,8 @@ impl Link {
                 None => return Ok(answer),
             }
         }
-        Err(Fault::Failed.because(format!("the BMC redirects more than {REDIRECTS_MAX} times")))
+        Err(CheckFailureKind::Failed
+            .because(format!("the BMC redirects more than {REDIRECTS_MAX} times")))
     }
 
     async fn log_out(&mut self) {
@@ -204,17 +207,17 @@ impl Drop for Client<'_> {
 
 impl<'a> Client<'a> {
     /// Connects, if the BMC's key is one that may get a password.
-    pub async fn connect(conversation: Conversation<'a>) -> Result<Client<'a>, Miss> {
+    pub async fn connect(conversation: Conversation<'a>) -> Result<Client<'a>, CheckFailure> {
         let Conversation { bmc, address, target, purpose, .. } = conversation;
         let limit = conversation.answer_time();
         let peer = tls::connect(bmc, address, limit).await?;
         let key = match (&target.pins.bmc, purpose) {
             _ if peer.is_vouched_for => peer.key.clone(),
             (Some(pin), _) => pin.clone(),
-            (None, Purpose::Trust | Purpose::Discover) => peer.key.clone(),
+            (None, BmcOperation::Trust | BmcOperation::Discover) => peer.key.clone(),
             (None, _) => {
                 let why = "the BMC's certificate is not pinned; run device_trust";
-                return Err(Fault::Refused.because(why));
+                return Err(CheckFailureKind::Refused.because(why));
             }
         };
         let bmc = bmc.clone();
@@ -229,7 +232,7 @@ impl<'a> Client<'a> {
     }
 
     /// Asks for a resource without logging in first.
-    pub async fn get_public(&mut self, path: &str) -> Result<Response<Value>, Miss> {
+    pub async fn get_public(&mut self, path: &str) -> Result<Response<Value>, CheckFailure> {
         self.link.follow(path).await
     }
 
@@ -243,7 +246,7 @@ impl<'a> Client<'a> {
     }
 
     /// Reads a resource; null if there is none.
-    pub async fn get(&mut self, path: &str) -> Result<Value, Miss> {
+    pub async fn get(&mut self, path: &str) -> Result<Value, CheckFailure> {
         if self.link.login.is_none() {
             self.log_in().await?;
         }
@@ -262,7 +265,7 @@ impl<'a> Client<'a> {
             StatusCode::UNAUTHORIZED => Err(self.deny("")),
             StatusCode::FORBIDDEN => {
                 let why = format!("the BMC's user may not read {path}: {}", self.said(&answer));
-                Err(Fault::Refused.because(why))
+                Err(CheckFailureKind::Refused.because(why))
             }
             StatusCode::NOT_FOUND => Ok(Value::Null),
             StatusCode::OK | StatusCode::ACCEPTED if answer.body().is_object() => {
@@ -275,7 +278,7 @@ impl<'a> Client<'a> {
             }
             _ => {
                 let why = format!("the BMC answers {}, no resource, at {path}", self.said(&answer));
-                Err(Fault::Failed.because(why))
+                Err(CheckFailureKind::Failed.because(why))
             }
         }
     }
@@ -287,7 +290,7 @@ impl<'a> Client<'a> {
         path: &str,
         body: &Value,
         etag: Option<&str>,
-    ) -> Result<Response<Value>, Miss> {
+    ) -> Result<Response<Value>, CheckFailure> {
         let mut path = path.to_owned();
         let mut if_match = None;
         let mut repeats = 0;
@@ -314,7 +317,7 @@ impl<'a> Client<'a> {
     }
 
     /// Connects again if the BMC has hung up, so that this failure is known to have sent nothing.
-    pub async fn reconnect(&mut self) -> Result<(), Miss> {
+    pub async fn reconnect(&mut self) -> Result<(), CheckFailure> {
         self.link.open = Some(self.link.sender().await?);
         Ok(())
     }
@@ -325,17 +328,19 @@ impl<'a> Client<'a> {
         method: Method,
         path: &str,
         body: Payload,
-    ) -> Result<Response<Value>, Miss> {
+    ) -> Result<Response<Value>, CheckFailure> {
         self.link.send(method, path, body).await
     }
 
     /// Reads a task, after a [`Client::get`] has logged in. A task's monitor may tell by its status
     /// alone that the task runs, and a forgotten task gets all kinds of errors.
-    pub async fn get_task(&mut self, path: &str) -> Result<Value, Miss> {
+    pub async fn get_task(&mut self, path: &str) -> Result<Value, CheckFailure> {
         let answer = self.link.follow(path).await?;
         match answer.status() {
             StatusCode::UNAUTHORIZED => Err(self.deny("")),
-            StatusCode::SERVICE_UNAVAILABLE => Err(Fault::Failed.because("the BMC is busy")),
+            StatusCode::SERVICE_UNAVAILABLE => {
+                Err(CheckFailureKind::Failed.because("the BMC is busy"))
+            }
             StatusCode::ACCEPTED if answer.body()["TaskState"].is_null() => {
                 Ok(json!({"TaskState": "Running"}))
             }
@@ -349,12 +354,12 @@ impl<'a> Client<'a> {
     }
 
     /// Notes that the BMC has denied the login.
-    pub fn deny(&mut self, detail: &str) -> Miss {
+    pub fn deny(&mut self, detail: &str) -> CheckFailure {
         self.conversation.memory.logins.note_denied(self.conversation.login, &self.link.key, detail)
     }
 
     /// HTTP Basic leaves nothing behind on the BMC, so it is the first choice.
-    async fn log_in(&mut self) -> Result<(), Miss> {
+    async fn log_in(&mut self) -> Result<(), CheckFailure> {
         let login = self.conversation.login;
         self.conversation.may_log_in(&self.link.key)?;
         if self.conversation.memory.needs_session {
@@ -365,7 +370,7 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    async fn open_session(&mut self) -> Result<(), Miss> {
+    async fn open_session(&mut self) -> Result<(), CheckFailure> {
         let login = self.conversation.login;
         self.link.login = None;
         let root = self.get_public(ROOT).await?.into_body();
@@ -376,7 +381,7 @@ impl<'a> Client<'a> {
         let Some(token) = header(&answer, TOKEN) else {
             if is_full || matches!(answer.status().as_u16(), 429 | 500..) {
                 let why = format!("the BMC has no session free: {}", self.said(&answer));
-                return Err(Fault::Failed.because(why));
+                return Err(CheckFailureKind::Failed.because(why));
             }
             // HTTP Basic was denied before, so the password may be wrong whatever this status is.
             return Err(match answer.status() {

@@ -6,10 +6,10 @@ use super::service::UpdateService;
 use super::{tasks, upload};
 use serde_json::{Value, json};
 use std::time::{SystemTime, UNIX_EPOCH};
-use tiebeam_devices::cell::{Miss, text};
+use tiebeam_devices::cell::{CheckFailure, text};
 use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item, id_of};
 use tiebeam_devices::firmware::update_task::Phase;
-use tiebeam_devices::order::System;
+use tiebeam_devices::probe_protocol::System;
 use tiebeam_devices::select::texts;
 use tiebeam_proto::time::Time;
 
@@ -19,7 +19,7 @@ pub async fn read(
     (path, system): (&str, &Value),
     described: &mut System,
     depth: &Depth,
-) -> Result<Inventory, Miss> {
+) -> Result<Inventory, CheckFailure> {
     let mut found = Inventory::default();
     let mut bmc = UpdateService::read(client, system).await?;
     if let Depth::Watch(Some(own)) = depth {
@@ -49,7 +49,7 @@ async fn read_conditions(
     client: &mut Client<'_>,
     bmc: &mut UpdateService<'_>,
     found: &mut Inventory,
-) -> Result<(), Miss> {
+) -> Result<(), CheckFailure> {
     let all_chassis = bmc.read_enclosure(client).await?;
     let profile = bmc.profile();
     let protocols = allowed(client, bmc.simple_update(), "TransferProtocol").await?;
@@ -81,7 +81,7 @@ async fn read_conditions(
 async fn installed(
     client: &mut Client<'_>,
     bmc: &UpdateService<'_>,
-) -> Result<Vec<(String, Value)>, Miss> {
+) -> Result<Vec<(String, Value)>, CheckFailure> {
     let list = bmc.service.get("FirmwareInventory").unwrap_or(&bmc.service["SoftwareInventory"]);
     let mut listed = Vec::new();
     if let Some(path) = list["@odata.id"].as_str()
@@ -136,7 +136,7 @@ fn is_critical(part: &Value) -> bool {
 async fn failed_power_supply(
     client: &mut Client<'_>,
     chassis: Option<&String>,
-) -> Result<Option<String>, Miss> {
+) -> Result<Option<String>, CheckFailure> {
     let Some(path) = chassis else { return Ok(None) };
     let chassis = client.get(path).await?;
     let power = linked(client, &chassis["Power"]).await?;

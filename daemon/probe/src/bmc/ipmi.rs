@@ -3,16 +3,16 @@
 //! `ipmitool` has one message for a wrong password and for a dead BMC, and needs 20 s for the
 //! latter. So the BMC is first asked without a login.
 
-use super::{Conversation, Purpose, Report};
-use crate::child::{self, Ended, OUTPUT_BYTES_MAX};
+use super::{BmcOperation, Conversation, Report};
 use crate::limits::with_socket;
-use crate::{expiry, net};
+use crate::subprocess::{self, Ended, OUTPUT_BYTES_MAX};
+use crate::{deadline, net};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::act::Power;
-use tiebeam_devices::cell::{self, Fault, Miss};
-use tiebeam_devices::entry::{Identity, Pins};
-use tiebeam_devices::order::System;
+use tiebeam_devices::cell::{self, CheckFailure, CheckFailureKind};
+use tiebeam_devices::entry::{MachineIdentity, Pins};
+use tiebeam_devices::probe_protocol::System;
 use tokio::net::UdpSocket;
 
 /// "Get Channel Authentication Capabilities" outside a session: RMCP header, session header, and
@@ -25,42 +25,42 @@ const CIPHERS: [u8; 2] = [17, 3];
 const EXCHANGES: u32 = 4;
 
 /// Whether a BMC answers there.
-pub async fn presence(address: SocketAddr) -> Result<(), Miss> {
+pub async fn presence(address: SocketAddr) -> Result<(), CheckFailure> {
     with_socket(async {
         let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = UdpSocket::bind(any).await.map_err(|error| net::unreachable(&error))?;
         let is_rmcp = |packet: &[u8]| packet.starts_with(&PRESENCE[..2]);
         match net::is_answered(&socket, (address, &PRESENCE), is_rmcp).await? {
             true => Ok(()),
-            false => Err(Fault::Silent.because("the BMC does not answer IPMI")),
+            false => Err(CheckFailureKind::Silent.because("the BMC does not answer IPMI")),
         }
     })
     .await
 }
 
 /// Has one conversation.
-pub async fn talk(mut conversation: Conversation<'_>) -> Result<Report, Miss> {
+pub async fn talk(mut conversation: Conversation<'_>) -> Result<Report, CheckFailure> {
     if !conversation.login.ipmi {
-        return Err(Fault::Failed.because("the credential does not say `ipmi: true`"));
+        return Err(CheckFailureKind::Failed.because("the credential does not say `ipmi: true`"));
     }
     presence(conversation.address).await?;
     let (cipher, power) = read_power(&mut conversation).await?;
-    let mut system = System { power: Some(power.word().to_owned()), ..System::default() };
-    if conversation.purpose != Purpose::Glance {
+    let mut system = System { power: Some(power.as_str().to_owned()), ..System::default() };
+    if conversation.purpose != BmcOperation::Glance {
         system.is = identity(&conversation, cipher).await?;
         conversation.check_identity(&system)?;
     }
     let mut sent = String::new();
-    if let Purpose::Switch { to, needed_s } = conversation.purpose {
+    if let BmcOperation::Switch { to, needed_s } = conversation.purpose {
         let word = match to {
             Power::SoftOff => "soft",
             Power::Reset => "reset",
-            Power::On | Power::Off => to.word(),
+            Power::On | Power::Off => to.as_str(),
         };
-        expiry::check(needed_s)?;
+        deadline::check(needed_s)?;
         let ended = ipmitool(&conversation, cipher, &["chassis", "power", word]).await?;
         if ended.errors.contains("Insufficient privilege") {
-            return Err(Fault::Refused.because(ended.complaint()));
+            return Err(CheckFailureKind::Refused.because(ended.complaint()));
         }
         sent = cell::line(&format!("power {word}: {}{}", ended.output, ended.errors));
     }
@@ -76,11 +76,11 @@ async fn ipmitool(
     conversation: &Conversation<'_>,
     cipher: u8,
     words: &[&str],
-) -> Result<Ended, Miss> {
+) -> Result<Ended, CheckFailure> {
     let Conversation { address, login, purpose, .. } = conversation;
     // The least level that the words need, so an account that may only read works for looks.
-    let level = if matches!(purpose, Purpose::Switch { .. }) { "OPERATOR" } else { "USER" };
-    let mut command = child::command("ipmitool");
+    let level = if matches!(purpose, BmcOperation::Switch { .. }) { "OPERATOR" } else { "USER" };
+    let mut command = subprocess::command("ipmitool");
     command.args(["-I", "lanplus", "-C", &cipher.to_string(), "-L", level]);
     let wait_s = conversation.bmc.answer_s.unwrap_or(1).max(1);
     command.args(["-N", &wait_s.to_string(), "-R", "2"]);
@@ -89,13 +89,14 @@ async fn ipmitool(
     command.args(["-U", &login.user, "-E"]).env("IPMI_PASSWORD", &login.secret).args(words);
     // A login and one command are several exchanges, each of which may be slow.
     let limit = conversation.answer_time().max(EXCHANGES * Duration::from_secs(wait_s.into()));
-    child::run(command, limit, OUTPUT_BYTES_MAX).await
+    subprocess::run(command, limit, OUTPUT_BYTES_MAX).await
 }
 
 /// The power, and the cipher suite with which the login worked.
-async fn read_power(conversation: &mut Conversation<'_>) -> Result<(u8, Power), Miss> {
+async fn read_power(conversation: &mut Conversation<'_>) -> Result<(u8, Power), CheckFailure> {
     conversation.may_log_in("")?;
-    let noted = conversation.target.pins.cipher.filter(|_| conversation.purpose != Purpose::Trust);
+    let noted =
+        conversation.target.pins.cipher.filter(|_| conversation.purpose != BmcOperation::Trust);
     let others = CIPHERS.into_iter().filter(|cipher| Some(*cipher) != noted);
     let mut ended = Ended::default();
     for cipher in noted.into_iter().chain(others) {
@@ -116,16 +117,18 @@ async fn read_power(conversation: &mut Conversation<'_>) -> Result<(u8, Power), 
     let login = conversation.login;
     Err(match LoginFailure::of(&ended.errors) {
         Some(LoginFailure::Denied) => conversation.memory.logins.note_denied(login, "", ""),
-        Some(LoginFailure::BmcKey) => Fault::Refused
+        Some(LoginFailure::BmcKey) => CheckFailureKind::Refused
             .because("the BMC wants a BMC key (Kg); remove that key, or use `kind: redfish`"),
         Some(LoginFailure::Suite) if ended.errors.contains("Error in open session") => {
-            Fault::Failed.because("the BMC opens no session with the cipher suites 17 and 3")
+            CheckFailureKind::Failed
+                .because("the BMC opens no session with the cipher suites 17 and 3")
         }
-        Some(LoginFailure::Suite | LoginFailure::Late) => {
-            Fault::Silent.because("the BMC did not answer the login in time; see bmc.answer_s")
+        Some(LoginFailure::Suite | LoginFailure::Late) => CheckFailureKind::Silent
+            .because("the BMC did not answer the login in time; see bmc.answer_s"),
+        None if ended.is_late => {
+            CheckFailureKind::Silent.because("the BMC did not answer ipmitool in time")
         }
-        None if ended.is_late => Fault::Silent.because("the BMC did not answer ipmitool in time"),
-        None => Fault::Failed.because(format!("ipmitool: {}", ended.errors.trim())),
+        None => CheckFailureKind::Failed.because(format!("ipmitool: {}", ended.errors.trim())),
     })
 }
 
@@ -162,11 +165,16 @@ impl LoginFailure {
 }
 
 /// Which machine it is, as far as the BMC has a system GUID and an inventory.
-async fn identity(conversation: &Conversation<'_>, cipher: u8) -> Result<Identity, Miss> {
+async fn identity(
+    conversation: &Conversation<'_>,
+    cipher: u8,
+) -> Result<MachineIdentity, CheckFailure> {
     let guid = ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;
     let inventory = ipmitool(conversation, cipher, &["fru", "print", "0"]).await?;
     if guid.is_late || guid.errors.contains("Unable to establish") {
-        return Err(Fault::Silent.because("the BMC did not say which machine it manages"));
+        return Err(
+            CheckFailureKind::Silent.because("the BMC did not say which machine it manages")
+        );
     }
     let field = |name: &str| {
         let mut pairs = inventory.output.lines().filter_map(|line| line.split_once(':'));
@@ -176,7 +184,7 @@ async fn identity(conversation: &Conversation<'_>, cipher: u8) -> Result<Identit
     let bytes = guid.output.split_whitespace().filter_map(|hex| u8::from_str_radix(hex, 16).ok());
     // Most BMCs have the byte order of SMBIOS, which is also how Linux shows the UUID.
     let uuid = uuid::Uuid::from_slice_le(&bytes.collect::<Vec<_>>()).ok();
-    Ok(Identity {
+    Ok(MachineIdentity {
         maker: field("Product Manufacturer"),
         model: field("Product Name"),
         serial: field("Product Serial"),

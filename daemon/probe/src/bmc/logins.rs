@@ -4,8 +4,8 @@
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tiebeam_devices::cell::{DENIED, Fault, Miss, TRIED_AGAIN};
-use tiebeam_devices::order::Login;
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind, DENIED, TRIED_AGAIN};
+use tiebeam_devices::probe_protocol::DeviceCredential;
 
 /// The pause for a login that is taken to be wrong.
 pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
@@ -15,7 +15,7 @@ const SHORT_PAUSES: [Duration; 3] =
 
 type Fingerprint = [u8; 32];
 
-fn fingerprint(login: &Login, key: &str) -> Fingerprint {
+fn fingerprint(login: &DeviceCredential, key: &str) -> Fingerprint {
     Sha256::digest([&login.user, &login.secret, key].join("\0")).into()
 }
 
@@ -23,7 +23,7 @@ fn fingerprint(login: &Login, key: &str) -> Fingerprint {
 struct History {
     has_worked: bool,
     denials_in_a_row: usize,
-    last_denial: Option<(Instant, Miss)>,
+    last_denial: Option<(Instant, CheckFailure)>,
 }
 
 impl History {
@@ -46,7 +46,7 @@ pub struct LoginPacer {
 }
 
 impl LoginPacer {
-    fn history(&mut self, login: &Login, key: &str) -> &mut History {
+    fn history(&mut self, login: &DeviceCredential, key: &str) -> &mut History {
         let has_worked = self.is_first_proven && self.histories.is_empty()
             || self.accepted == Some(fingerprint(login, key));
         let new = || History { has_worked, ..History::default() };
@@ -54,7 +54,12 @@ impl LoginPacer {
     }
 
     /// Refuses a login during its pause, which is cut to `pause_max`.
-    pub fn may_try(&mut self, login: &Login, key: &str, pause_max: Duration) -> Result<(), Miss> {
+    pub fn may_try(
+        &mut self,
+        login: &DeviceCredential,
+        key: &str,
+        pause_max: Duration,
+    ) -> Result<(), CheckFailure> {
         let history = self.history(login, key);
         match &history.last_denial {
             Some((when, miss)) if when.elapsed() < history.pause().min(pause_max) => {
@@ -64,13 +69,18 @@ impl LoginPacer {
         }
     }
 
-    pub fn note_accepted(&mut self, login: &Login, key: &str) {
+    pub fn note_accepted(&mut self, login: &DeviceCredential, key: &str) {
         *self.history(login, key) = History { has_worked: true, ..History::default() };
         self.accepted = Some(fingerprint(login, key));
     }
 
     /// Begins a pause. `detail` is empty, or says what else the BMC answered.
-    pub fn note_denied(&mut self, login: &Login, key: &str, detail: &str) -> Miss {
+    pub fn note_denied(
+        &mut self,
+        login: &DeviceCredential,
+        key: &str,
+        detail: &str,
+    ) -> CheckFailure {
         let history = self.history(login, key);
         history.denials_in_a_row += 1;
         let pause = history.pause();
@@ -79,7 +89,7 @@ impl LoginPacer {
             _ => format!("{TRIED_AGAIN} after {} s", pause.as_secs()),
         };
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
-        let miss = Fault::Refused.because(format!("{DENIED}{detail}; {way_out}"));
+        let miss = CheckFailureKind::Refused.because(format!("{DENIED}{detail}; {way_out}"));
         history.last_denial = Some((Instant::now(), miss.clone()));
         self.accepted.take_if(|_| pause == PAUSE_AFTER_DENIAL);
         self.retry_after = (pause == SHORT_PAUSES[0]).then_some(pause);
@@ -97,7 +107,7 @@ mod tests {
     use super::*;
 
     fn pauses_s(pacer: &mut LoginPacer, revision: u64) -> Vec<u64> {
-        let login = Login { revision, ..Login::default() };
+        let login = DeviceCredential { revision, ..DeviceCredential::default() };
         let deny = |_| {
             assert!(pacer.note_denied(&login, "key", "").is_denial());
             assert!(pacer.may_try(&login, "key", PAUSE_AFTER_DENIAL).is_err());
@@ -111,11 +121,13 @@ mod tests {
     fn only_a_login_that_has_worked_is_tried_again_soon() {
         let mut pacer = LoginPacer::default();
         assert_eq!(pauses_s(&mut pacer, 1), [600; 5]);
-        pacer.note_accepted(&Login { revision: 1, ..Login::default() }, "key");
+        pacer
+            .note_accepted(&DeviceCredential { revision: 1, ..DeviceCredential::default() }, "key");
         assert_eq!(pauses_s(&mut pacer, 1), [1, 2, 30, 600, 600]);
 
         assert_eq!(pauses_s(&mut pacer, 2), [600; 5]);
-        pacer.note_accepted(&Login { revision: 2, ..Login::default() }, "key");
+        pacer
+            .note_accepted(&DeviceCredential { revision: 2, ..DeviceCredential::default() }, "key");
         assert_eq!(pauses_s(&mut pacer, 3), [1, 2, 30, 600, 600], "stored again, unchanged");
 
         let mut restarted = LoginPacer { is_first_proven: true, ..LoginPacer::default() };

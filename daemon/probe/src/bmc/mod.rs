@@ -11,8 +11,8 @@ pub mod tls;
 mod update;
 mod upload;
 
+use crate::cache::lock;
 use crate::limits::with_socket;
-use crate::memo::lock;
 use crate::{credential, net};
 use logins::LoginPacer;
 pub use logins::PAUSE_AFTER_DENIAL;
@@ -20,11 +20,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tiebeam_devices::act::{Power, Receipt, Update};
-use tiebeam_devices::cell::{self, Cell, Fault, Miss};
-use tiebeam_devices::entry::{Bmc, Pins, Protocol, Target};
+use tiebeam_devices::act::{Power, Update, UpdateResponse};
+use tiebeam_devices::cell::{self, Cell, CheckFailure, CheckFailureKind};
+use tiebeam_devices::entry::{Bmc, Pins, ProbeTarget, Protocol};
 use tiebeam_devices::firmware::inventory::{Depth, Inventory};
-use tiebeam_devices::order::{Login, Logins, System};
+use tiebeam_devices::probe_protocol::{DeviceCredential, DeviceCredentials, System};
 
 /// The longest pause after a denied login for a machine that is to get its power back.
 const PAUSE_BEFORE_ON: Duration = Duration::from_secs(3);
@@ -41,12 +41,12 @@ struct Memory {
     /// Whether the BMC takes sessions only.
     needs_session: bool,
     /// When the BMC was last silent. The other systems behind it need not wait for that again.
-    silence: Option<(Instant, Miss)>,
+    silence: Option<(Instant, CheckFailure)>,
 }
 
 /// What a conversation is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose<'a> {
+pub enum BmcOperation<'a> {
     /// Power and health, as cheaply as possible.
     Glance,
     /// The same, and certainly which machine it is.
@@ -72,20 +72,20 @@ pub struct Report {
     pub systems: Vec<System>,
     /// The request that was sent, and what became of it. Only a later look tells its effect.
     pub sent: String,
-    /// For [`Purpose::Inventory`].
+    /// For [`BmcOperation::Inventory`].
     pub firmware: Option<Inventory>,
-    /// For [`Purpose::Update`].
-    pub receipt: Receipt,
+    /// For [`BmcOperation::Update`].
+    pub receipt: UpdateResponse,
 }
 
 /// What both protocols need to know.
 struct Conversation<'a> {
-    target: &'a Target,
+    target: &'a ProbeTarget,
     bmc: &'a Bmc,
     address: SocketAddr,
-    login: &'a Login,
+    login: &'a DeviceCredential,
     memory: &'a mut Memory,
-    purpose: Purpose<'a>,
+    purpose: BmcOperation<'a>,
 }
 
 impl Conversation<'_> {
@@ -94,23 +94,25 @@ impl Conversation<'_> {
     }
 
     /// Refuses a login that is in its pause after a denial.
-    fn may_log_in(&mut self, key: &str) -> Result<(), Miss> {
+    fn may_log_in(&mut self, key: &str) -> Result<(), CheckFailure> {
         let pause_max = match self.purpose {
-            Purpose::Switch { to: Power::On, .. } => PAUSE_BEFORE_ON,
+            BmcOperation::Switch { to: Power::On, .. } => PAUSE_BEFORE_ON,
             _ => self.bmc.denial_pause_ms.map_or(PAUSE_AFTER_DENIAL, Duration::from_millis),
         };
         self.memory.logins.may_try(self.login, key, pause_max)
     }
 
     /// Addresses of BMCs move, and a look at the wrong machine would be a lie.
-    fn check_identity(&self, seen: &System) -> Result<(), Miss> {
+    fn check_identity(&self, seen: &System) -> Result<(), CheckFailure> {
         let other = self.target.is.contradiction(&seen.is);
-        other.map_or(Ok(()), |why| Err(Fault::Changed.because(format!("{why}; see device_trust"))))
+        other.map_or(Ok(()), |why| {
+            Err(CheckFailureKind::Changed.because(format!("{why}; see device_trust")))
+        })
     }
 }
 
 /// The address to connect to.
-pub async fn locate(bmc: &Bmc) -> Result<SocketAddr, Miss> {
+pub async fn locate(bmc: &Bmc) -> Result<SocketAddr, CheckFailure> {
     net::resolve(&bmc.address.host, bmc.address.port.unwrap_or(bmc.kind.port())).await
 }
 
@@ -126,8 +128,15 @@ pub async fn is_there(bmc: &Bmc) -> Cell {
 }
 
 /// Talks to a device's BMC. An error means that nothing was sent which could change the device.
-pub async fn talk(target: &Target, logins: &Logins, purpose: Purpose<'_>) -> Result<Report, Miss> {
-    let bmc = target.bmc.as_ref().ok_or_else(|| Fault::Failed.because("the device has no BMC"))?;
+pub async fn talk(
+    target: &ProbeTarget,
+    logins: &DeviceCredentials,
+    purpose: BmcOperation<'_>,
+) -> Result<Report, CheckFailure> {
+    let bmc = target
+        .bmc
+        .as_ref()
+        .ok_or_else(|| CheckFailureKind::Failed.because("the device has no BMC"))?;
     let login = credential::login(logins, bmc.credential.as_ref())?;
     let address = locate(bmc).await?;
     let memory = lock(&MEMORIES).entry(address).or_default().clone();
@@ -139,7 +148,7 @@ pub async fn talk(target: &Target, logins: &Logins, purpose: Purpose<'_>) -> Res
     // `device_trust` notes these after a login, and a job looks at the BMC before it acts.
     memory.logins.is_first_proven = target.pins.system.is_some()
         || target.pins.cipher.is_some()
-        || matches!(purpose, Purpose::Switch { .. } | Purpose::Update(_));
+        || matches!(purpose, BmcOperation::Switch { .. } | BmcOperation::Update(_));
     let mut has_retried = false;
     let report = loop {
         let conversation = Conversation { target, bmc, address, login, memory, purpose };
@@ -154,7 +163,7 @@ pub async fn talk(target: &Target, logins: &Logins, purpose: Purpose<'_>) -> Res
         }
         has_retried = true;
     };
-    let silence = report.as_ref().err().filter(|miss| miss.fault == Fault::Silent);
+    let silence = report.as_ref().err().filter(|miss| miss.fault == CheckFailureKind::Silent);
     memory.silence = silence.map(|miss| (Instant::now(), miss.clone()));
     report
 }

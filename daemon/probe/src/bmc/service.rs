@@ -3,7 +3,7 @@
 use super::https::Client;
 use super::redfish::{ROOT, linked, members};
 use serde_json::Value;
-use tiebeam_devices::cell::{Miss, text};
+use tiebeam_devices::cell::{CheckFailure, text};
 use tiebeam_devices::firmware::inventory::id_of;
 use tiebeam_devices::firmware::makers::{self, Profile, Resources};
 
@@ -17,14 +17,14 @@ pub struct UpdateService<'a> {
 }
 
 impl<'a> UpdateService<'a> {
-    pub async fn read(client: &mut Client<'_>, system: &'a Value) -> Result<Self, Miss> {
+    pub async fn read(client: &mut Client<'_>, system: &'a Value) -> Result<Self, CheckFailure> {
         let root = client.get(ROOT).await?;
         let service = linked(client, &root["UpdateService"]).await?;
         Ok(UpdateService { root, system, service, manager: Value::Null, enclosure: Value::Null })
     }
 
     /// Reads the BMC's own resource. Blades also list controllers that cannot be restarted.
-    pub async fn read_manager(&mut self, client: &mut Client<'_>) -> Result<(), Miss> {
+    pub async fn read_manager(&mut self, client: &mut Client<'_>) -> Result<(), CheckFailure> {
         let can_restart = |manager: &Value| manager["Actions"]["#Manager.Reset"].is_object();
         if self.manager.is_null() {
             self.manager = linked(client, &self.system["Links"]["ManagedBy"][0]).await?;
@@ -41,7 +41,10 @@ impl<'a> UpdateService<'a> {
     }
 
     /// Reads the chassis with the id `Enclosure`, and returns the paths of all chassis.
-    pub async fn read_enclosure(&mut self, client: &mut Client<'_>) -> Result<Vec<String>, Miss> {
+    pub async fn read_enclosure(
+        &mut self,
+        client: &mut Client<'_>,
+    ) -> Result<Vec<String>, CheckFailure> {
         let paths = members(client, &self.root["Chassis"]).await?;
         if let Some(path) = paths.iter().find(|path| id_of(path) == "Enclosure") {
             self.enclosure = client.get(path).await?;

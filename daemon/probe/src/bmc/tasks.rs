@@ -4,7 +4,7 @@ use super::https::Client;
 use super::redfish::{entries, linked};
 use super::service::UpdateService;
 use serde_json::{Value, json};
-use tiebeam_devices::cell::{Miss, text};
+use tiebeam_devices::cell::{CheckFailure, text};
 use tiebeam_devices::firmware::inventory::id_of;
 use tiebeam_devices::firmware::update_task::{Phase, Task};
 
@@ -16,7 +16,7 @@ pub async fn one(
     client: &mut Client<'_>,
     bmc: &UpdateService<'_>,
     path: &str,
-) -> Result<Option<Task>, Miss> {
+) -> Result<Option<Task>, CheckFailure> {
     let lists = bmc.profile().job_lists(bmc.resources());
     let jobs = lists.iter().map(|list| format!("{list}/{}", id_of(path)));
     for place in [path.to_owned()].into_iter().chain(jobs) {
@@ -34,7 +34,7 @@ async fn follow(
     bmc: &UpdateService<'_>,
     path: &str,
     resource: &Value,
-) -> Result<Option<Task>, Miss> {
+) -> Result<Option<Task>, CheckFailure> {
     let task = bmc.profile().task(path, resource);
     let Some(job) = Task::successor(resource) else { return Ok(task) };
     let job = bmc.profile().task(path, &client.get_task(job).await?);
@@ -46,7 +46,7 @@ async fn follow(
 pub async fn updates(
     client: &mut Client<'_>,
     bmc: &UpdateService<'_>,
-) -> Result<Vec<(Task, Value)>, Miss> {
+) -> Result<Vec<(Task, Value)>, CheckFailure> {
     // The root links to the task service, and the service to its collection, under one name.
     let service = linked(client, &bmc.root["Tasks"]).await?;
     let mut paths = newest(client, &service["Tasks"]).await?;
@@ -69,7 +69,7 @@ pub async fn updates(
     Ok(tasks)
 }
 
-async fn newest(client: &mut Client<'_>, list: &Value) -> Result<Vec<String>, Miss> {
+async fn newest(client: &mut Client<'_>, list: &Value) -> Result<Vec<String>, CheckFailure> {
     let links = entries(client, list).await?;
     let mut paths = Vec::from_iter(links.iter().filter_map(|link| text(&link["@odata.id"])));
     // Some BMCs list numbered tasks in no order. Of other ids only the list tells the age.

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::entry::Bmc;
 use tiebeam_proto::canonical::hex;
 use tokio::net::TcpStream;
@@ -111,7 +111,11 @@ fn pin(leaf: &CertificateDer<'_>) -> Result<String, Error> {
 }
 
 /// Connects; the handshake may take `limit`.
-pub async fn connect(bmc: &Bmc, address: SocketAddr, limit: Duration) -> Result<Peer, Miss> {
+pub async fn connect(
+    bmc: &Bmc,
+    address: SocketAddr,
+    limit: Duration,
+) -> Result<Peer, CheckFailure> {
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| failure(&error))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(ProofOfKey));
@@ -120,11 +124,15 @@ pub async fn connect(bmc: &Bmc, address: SocketAddr, limit: Duration) -> Result<
     let name = ServerName::try_from(bmc.address.host.clone()).unwrap_or(address.ip().into());
     let tcp = net::connect(address).await?;
     let handshake = TlsConnector::from(Arc::new(config)).connect(name.clone(), tcp);
-    let silent = |_| Fault::Silent.because("the BMC accepts connections and says nothing");
+    let silent =
+        |_| CheckFailureKind::Silent.because("the BMC accepts connections and says nothing");
     let stream =
         tokio::time::timeout(limit, handshake).await.map_err(silent)?.map_err(|error| {
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
-            inner.map_or_else(|| Fault::Failed.because(format!("no TLS: {error}")), failure)
+            inner.map_or_else(
+                || CheckFailureKind::Failed.because(format!("no TLS: {error}")),
+                failure,
+            )
         })?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let (leaf, links) =
@@ -143,10 +151,10 @@ fn verifier(authority: &str) -> Option<Arc<WebPkiServerVerifier>> {
     WebPkiServerVerifier::builder_with_provider(Arc::new(roots), PROVIDER.clone()).build().ok()
 }
 
-fn failure(error: &Error) -> Miss {
+fn failure(error: &Error) -> CheckFailure {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     const KEYS: &str = "an RSA key of 2,048 bits or more, P-256 or P-384, but not P-521";
-    Fault::Failed.because(match error {
+    CheckFailureKind::Failed.because(match error {
         Error::PeerIncompatible(_) | Error::AlertReceived(ProtocolVersion) => {
             format!("its TLS is too old; use kind: ipmi ({error})")
         }

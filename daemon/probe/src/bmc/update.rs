@@ -4,12 +4,12 @@ use super::https::{Client, Payload, header, location};
 use super::redfish::allowed;
 use super::service::UpdateService;
 use super::{tasks, upload};
-use crate::expiry;
+use crate::deadline;
 use http::{Method, Response};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tiebeam_devices::act::{Receipt, Update};
-use tiebeam_devices::cell::{Fault, Miss, text};
+use tiebeam_devices::act::{Update, UpdateResponse};
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind, text};
 use tiebeam_devices::firmware::inventory::id_of;
 use tiebeam_devices::firmware::makers::Transfer;
 use tiebeam_devices::firmware::update_task::Phase;
@@ -24,8 +24,8 @@ pub enum Request {
     Delete(String),
 }
 
-pub fn not_offered() -> Miss {
-    Fault::Refused.because("the BMC offers no such action")
+pub fn not_offered() -> CheckFailure {
+    CheckFailureKind::Refused.because("the BMC offers no such action")
 }
 
 /// Sends one request. An error means that nothing was sent.
@@ -33,7 +33,7 @@ pub async fn send(
     client: &mut Client<'_>,
     system: &Value,
     update: &Update,
-) -> Result<Receipt, Miss> {
+) -> Result<UpdateResponse, CheckFailure> {
     let mut bmc = UpdateService::read(client, system).await?;
     bmc.read_manager(client).await?;
     let request = match update {
@@ -43,7 +43,8 @@ pub async fn send(
         Update::Withdraw { task } => {
             let phase = tasks::one(client, &bmc, task).await?.map(|task| task.phase);
             if phase != Some(Phase::Staged) {
-                return Err(Fault::Refused.because("the task does not wait for a restart any more"));
+                return Err(CheckFailureKind::Refused
+                    .because("the task does not wait for a restart any more"));
             }
             Request::Delete(task.clone())
         }
@@ -54,7 +55,7 @@ pub async fn send(
         }
     };
     client.reconnect().await?;
-    expiry::check(update.answer_s())?;
+    deadline::check(update.answer_s())?;
     client.allow(Duration::from_secs(update.answer_s()));
     let answer = match request {
         Request::Action(path, body) => client.post(&path, &body, None).await,
@@ -62,14 +63,14 @@ pub async fn send(
         Request::Delete(path) => client.send(Method::DELETE, &path, Payload::default()).await,
     };
     Ok(match answer {
-        Ok(answer) => Receipt {
+        Ok(answer) => UpdateResponse {
             status: Some(answer.status().as_u16()),
             said: client.said(&answer),
             task: task_of(&answer),
             retry_after_s: header(&answer, "retry-after").and_then(|text| text.trim().parse().ok()),
         },
         // The request may have arrived.
-        Err(miss) => Receipt { said: miss.why, ..Receipt::default() },
+        Err(miss) => UpdateResponse { said: miss.why, ..UpdateResponse::default() },
     })
 }
 
@@ -79,7 +80,7 @@ pub async fn target_parameters(
     bmc: &UpdateService<'_>,
     item_path: &str,
     is_upload: bool,
-) -> Result<Value, Miss> {
+) -> Result<Value, CheckFailure> {
     let transfer = Transfer {
         resources: bmc.resources(),
         item_path,
@@ -87,7 +88,7 @@ pub async fn target_parameters(
         allowed_targets: &allowed(client, bmc.simple_update(), "Targets").await?,
         is_upload,
     };
-    bmc.profile().target_parameters(transfer).map_err(|why| Fault::Refused.because(why))
+    bmc.profile().target_parameters(transfer).map_err(|why| CheckFailureKind::Refused.because(why))
 }
 
 /// A task outlives its monitor, so the task's own path comes first.
@@ -108,15 +109,17 @@ async fn fetch(
     url: &str,
     item: &str,
     at_once: bool,
-) -> Result<Request, Miss> {
+) -> Result<Request, CheckFailure> {
     let action = bmc.simple_update();
     let components = allowed(client, action, "UpdateComponent").await?;
     let mut body = if components.is_empty() {
         target_parameters(client, bmc, item, false).await?
     } else {
         let fitting = components.iter().filter(|one| id_of(item).starts_with(*one)).max();
-        let none =
-            || Fault::Refused.because(format!("the BMC updates only {}", components.join(", ")));
+        let none = || {
+            CheckFailureKind::Refused
+                .because(format!("the BMC updates only {}", components.join(", ")))
+        };
         json!({"UpdateComponent": fitting.ok_or_else(none)?})
     };
     body["ImageURI"] = json!(url);
@@ -131,7 +134,10 @@ async fn fetch(
     Ok(Request::Action(bmc.simple_update_path().ok_or_else(not_offered)?, body))
 }
 
-async fn restart(client: &mut Client<'_>, bmc: &UpdateService<'_>) -> Result<Request, Miss> {
+async fn restart(
+    client: &mut Client<'_>,
+    bmc: &UpdateService<'_>,
+) -> Result<Request, CheckFailure> {
     let action = &bmc.manager["Actions"]["#Manager.Reset"];
     let listed = allowed(client, action, "ResetType").await?;
     let is_gentle = listed.is_empty() || listed.iter().any(|kind| kind == "GracefulRestart");

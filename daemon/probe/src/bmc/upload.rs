@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use serde_json::{Value, json};
 use tiebeam_devices::act::Upload;
-use tiebeam_devices::cell::{Fault, Miss, text};
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind, text};
 use tiebeam_devices::select::texts;
 use tokio::io::AsyncReadExt;
 
@@ -28,11 +28,13 @@ pub async fn prepare(
     client: &mut Client<'_>,
     bmc: &UpdateService<'_>,
     upload: &Upload,
-) -> Result<Request, Miss> {
+) -> Result<Request, CheckFailure> {
     let service = &bmc.service;
     let most = service["MaxImageSizeBytes"].as_u64();
     if let Some(most) = most.filter(|most| upload.file.bytes > *most) {
-        return Err(Fault::Refused.because(format!("the BMC takes {most} bytes at most")));
+        return Err(
+            CheckFailureKind::Refused.because(format!("the BMC takes {most} bytes at most"))
+        );
     }
     let Some(path) = text(&service[MULTIPART]) else {
         let path = text(&service[PLAIN]).ok_or_else(not_offered)?;
@@ -67,8 +69,8 @@ async fn payload(
     upload: &Upload,
     kind: String,
     (before, after): (String, String),
-) -> Result<Payload, Miss> {
-    let lacking = || Fault::Failed.because("the member has no whole copy of the file");
+) -> Result<Payload, CheckFailure> {
+    let lacking = || CheckFailureKind::Failed.because("the member has no whole copy of the file");
     let file = tokio::fs::File::open(upload.copy.as_ref().ok_or_else(lacking)?).await;
     let pieces = stream::try_unfold(file.map_err(|_| lacking())?, |mut file| async {
         let mut piece = Vec::with_capacity(PIECE_BYTES);

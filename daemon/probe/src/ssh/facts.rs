@@ -3,10 +3,10 @@
 use super::{LIMIT, quoted};
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_devices::cell::{self, Cell, Fault, Miss};
+use tiebeam_devices::cell::{self, Cell, CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Target;
-use tiebeam_devices::order::Logins;
+use tiebeam_devices::entry::ProbeTarget;
+use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tiebeam_devices::program::number;
 
 const PRELUDE: &str = "set -f; export LC_ALL=C;";
@@ -23,10 +23,10 @@ const IS_MOUNTED: &str = concat!(
 const KILLED: &str = "137";
 
 /// The cells of the login, or why there was no login.
-pub type Facts = Result<BTreeMap<Check, Cell>, Miss>;
+pub type Facts = Result<BTreeMap<Check, Cell>, CheckFailure>;
 
 /// The commands whose output is a fact.
-fn source(target: &Target, check: &Check) -> Option<String> {
+fn source(target: &ProbeTarget, check: &Check) -> Option<String> {
     let boot_id = target.ssh.as_ref().map_or(&[][..], |way| &way.boot_id);
     let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
     Some(match check {
@@ -53,7 +53,7 @@ fn source(target: &Target, check: &Check) -> Option<String> {
 
 /// Logs in once for all of these checks. The facts are read side by side, so a mount that hangs
 /// costs only its own cell.
-pub async fn ask(target: &Target, logins: &Logins, checks: &[&Check]) -> Facts {
+pub async fn collect(target: &ProbeTarget, logins: &DeviceCredentials, checks: &[&Check]) -> Facts {
     let facts = checks.iter().enumerate().filter_map(|(at, check)| {
         Some(format!(" (o=$(exec 2>&1; {}); echo fact {at} $? $o) &", source(target, check)?))
     });
@@ -74,15 +74,19 @@ fn read(check: &Check, line: &str) -> Cell {
     let (status, text) = line.split_once(' ').unwrap_or((line, ""));
     let value = match (check, status) {
         (Check::Ssh, _) | (Check::Mount(_), "0") => return cell::ok(),
-        (_, KILLED) => return Err(Fault::Silent.because(format!("the device hangs at {check}"))),
-        (Check::Df(_) | Check::Mount(_), "1" | "32") => return Err(Fault::Bad.because(text)),
+        (_, KILLED) => {
+            return Err(CheckFailureKind::Silent.because(format!("the device hangs at {check}")));
+        }
+        (Check::Df(_) | Check::Mount(_), "1" | "32") => {
+            return Err(CheckFailureKind::Bad.because(text));
+        }
         (Check::Boot, "0") => Some(json!(cell::line(text))),
         (Check::Uptime, "0") => text.split('.').next().and_then(number),
         (Check::Df(_), "0") => free_gib(text).map(|free| json!(free)),
         (_, "0") => number(text),
         _ => None,
     };
-    value.ok_or_else(|| Fault::Failed.because(format!("the device says: {text}")))
+    value.ok_or_else(|| CheckFailureKind::Failed.because(format!("the device says: {text}")))
 }
 
 /// The column before the percentage: names of file systems and mount points may hold blanks.
@@ -103,8 +107,11 @@ mod tests {
         let line = "0 Filesystem 1024-blocks Used Available Capacity Mounted on \
                     //nas/a b 9437184 7864320 1572864 84% /my disk";
         assert_eq!(read(&df, line), Ok(json!(1.5)));
-        for (line, fault) in [("137", Fault::Silent), ("1 no", Fault::Bad), ("0 ?", Fault::Failed)]
-        {
+        for (line, fault) in [
+            ("137", CheckFailureKind::Silent),
+            ("1 no", CheckFailureKind::Bad),
+            ("0 ?", CheckFailureKind::Failed),
+        ] {
             assert_eq!(read(&df, line).unwrap_err().fault, fault);
         }
     }

@@ -2,13 +2,13 @@
 
 pub mod facts;
 
-use crate::child::{self, Ended, OUTPUT_BYTES_MAX};
-use crate::memo::{Freshness, Memo};
+use crate::cache::{Freshness, ResultCache};
+use crate::subprocess::{self, Ended, OUTPUT_BYTES_MAX};
 use std::io::{Seek, SeekFrom};
 use std::time::Duration;
-use tiebeam_devices::cell::{Fault, Miss};
-use tiebeam_devices::entry::Target;
-use tiebeam_devices::order::Logins;
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::entry::ProbeTarget;
+use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tokio::process::Command;
 
 /// Time for a login.
@@ -25,7 +25,7 @@ const CHEAP_EXCHANGE: &str = "curve25519-sha256";
 /// How long the site's configuration of a host is remembered.
 const CONFIGURED_FOR: Duration = Duration::from_secs(600);
 
-static EXCHANGES: Memo<Option<String>> = Memo::new();
+static EXCHANGES: ResultCache<Option<String>> = ResultCache::new();
 
 /// Options that no site may change: a shared connection would pass by the pin, and a device gets no
 /// way back to the member.
@@ -43,34 +43,44 @@ const OPTIONS: [&str; 10] = [
 ];
 
 /// What ssh's messages mean. The first that fits counts.
-const MESSAGES: [(&str, Fault, &str); 12] = [
-    ("IDENTIFICATION HAS CHANGED", Fault::Changed, "the host key has changed; see device_trust"),
+const MESSAGES: [(&str, CheckFailureKind, &str); 12] = [
+    (
+        "IDENTIFICATION HAS CHANGED",
+        CheckFailureKind::Changed,
+        "the host key has changed; see device_trust",
+    ),
     (
         "Host key verification failed",
-        Fault::Refused,
+        CheckFailureKind::Refused,
         "the host key is not pinned; run device_trust",
     ),
-    ("Load key \"/dev/stdin\"", Fault::Failed, "the credential is no private key for ssh"),
-    ("Permission denied (", Fault::Refused, "the ssh login is denied"),
-    ("Too many authentication", Fault::Refused, "the ssh login is denied"),
-    ("Connection refused", Fault::Refused, "the port of ssh is closed"),
-    ("Connection timed out", Fault::Silent, "no answer to ssh"),
-    ("Operation timed out", Fault::Silent, "no answer to ssh"),
-    ("Timeout, server ", Fault::Silent, "no answer to ssh"),
-    ("No route to host", Fault::Silent, "no answer to ssh"),
-    ("Connection closed", Fault::Refused, "sshd closed the connection"),
-    ("Connection reset", Fault::Refused, "sshd closed the connection"),
+    (
+        "Load key \"/dev/stdin\"",
+        CheckFailureKind::Failed,
+        "the credential is no private key for ssh",
+    ),
+    ("Permission denied (", CheckFailureKind::Refused, "the ssh login is denied"),
+    ("Too many authentication", CheckFailureKind::Refused, "the ssh login is denied"),
+    ("Connection refused", CheckFailureKind::Refused, "the port of ssh is closed"),
+    ("Connection timed out", CheckFailureKind::Silent, "no answer to ssh"),
+    ("Operation timed out", CheckFailureKind::Silent, "no answer to ssh"),
+    ("Timeout, server ", CheckFailureKind::Silent, "no answer to ssh"),
+    ("No route to host", CheckFailureKind::Silent, "no answer to ssh"),
+    ("Connection closed", CheckFailureKind::Refused, "sshd closed the connection"),
+    ("Connection reset", CheckFailureKind::Refused, "sshd closed the connection"),
 ];
 
 /// A file in the probe's directory that goes with its value. It never holds a secret.
 struct Scratch(String);
 
 impl Scratch {
-    fn new(content: &str) -> Result<Scratch, Miss> {
+    fn new(content: &str) -> Result<Scratch, CheckFailure> {
         let file = Scratch(format!("ssh-{}", uuid::Uuid::now_v7().simple()));
         match std::fs::write(&file.0, content) {
             Ok(()) => Ok(file),
-            Err(error) => Err(Fault::Failed.because(format!("cannot write for ssh: {error}"))),
+            Err(error) => {
+                Err(CheckFailureKind::Failed.because(format!("cannot write for ssh: {error}")))
+            }
         }
     }
 
@@ -107,9 +117,9 @@ pub fn line(argv: &[String]) -> String {
 
 /// The option that puts the cheap key exchange first among those that the site allows for a host.
 async fn key_exchanges(host: &str) -> Option<String> {
-    let mut ssh = child::command("ssh");
+    let mut ssh = subprocess::command("ssh");
     ssh.args(["-G", "--", host]);
-    let options = child::run(ssh, LIMIT, OUTPUT_BYTES_MAX).await.ok()?.output;
+    let options = subprocess::run(ssh, LIMIT, OUTPUT_BYTES_MAX).await.ok()?.output;
     let allowed = options.lines().find_map(|line| line.strip_prefix("kexalgorithms "))?;
     let mut allowed: Vec<&str> = allowed.split(',').collect();
     allowed.sort_by_key(|name| *name != CHEAP_EXCHANGE);
@@ -118,42 +128,45 @@ async fn key_exchanges(host: &str) -> Option<String> {
 
 async fn call(
     mut ssh: Command,
-    target: &Target,
+    target: &ProbeTarget,
     line: &str,
     limit: Duration,
-) -> Result<Ended, Miss> {
+) -> Result<Ended, CheckFailure> {
     let fresh = Freshness { began: tokio::time::Instant::now(), max_age: CONFIGURED_FOR };
     ssh.args(EXCHANGES.get(&target.address.host, fresh, key_exchanges(&target.address.host)).await);
     ssh.args(["-n", "-T"]).args(OPTIONS.map(|option| format!("-o{option}")));
     ssh.args(target.address.port.map(|port| format!("-p{port}")));
     ssh.args(["--", &target.address.host, line]);
-    child::run(ssh, limit, OUTPUT_BYTES_MAX).await
+    subprocess::run(ssh, limit, OUTPUT_BYTES_MAX).await
 }
 
 /// Explains a failed login. The server's banner is among ssh's messages and may hold any words,
 /// so the messages count only if ssh itself has failed.
-fn why_not(ended: &Ended) -> Miss {
+fn why_not(ended: &Ended) -> CheckFailure {
     let printed = ended.output.trim();
     if !printed.is_empty() || ended.status.is_some_and(|status| status != SSH_FAILED) {
         let said = if printed.is_empty() { ended.complaint() } else { printed };
-        return Fault::Refused.because(format!("the login runs no `sh`: {said}"));
+        return CheckFailureKind::Refused.because(format!("the login runs no `sh`: {said}"));
     }
     match MESSAGES.iter().find(|(message, ..)| ended.errors.contains(message)) {
         Some((_, fault, why)) => fault.because(why),
-        None if ended.is_late => Fault::Silent.because("no answer to ssh"),
-        None => Fault::Failed.because(ended.complaint()),
+        None if ended.is_late => CheckFailureKind::Silent.because("no answer to ssh"),
+        None => CheckFailureKind::Failed.because(ended.complaint()),
     }
 }
 
 /// Runs a script of `sh` on the device. An error means that there was no login.
 pub async fn run(
-    target: &Target,
-    logins: &Logins,
+    target: &ProbeTarget,
+    logins: &DeviceCredentials,
     script: &str,
     limit: Duration,
-) -> Result<Ended, Miss> {
-    let way = target.ssh.as_ref().ok_or_else(|| Fault::Skipped.because("the device has no ssh"))?;
-    let mut ssh = child::command("ssh");
+) -> Result<Ended, CheckFailure> {
+    let way = target
+        .ssh
+        .as_ref()
+        .ok_or_else(|| CheckFailureKind::Skipped.because("the device has no ssh"))?;
+    let mut ssh = subprocess::command("ssh");
     ssh.arg("-oStrictHostKeyChecking=yes");
     let pin = target.pins.ssh.as_ref().map(|key| Scratch::new(&format!("{ALIAS} {key}\n")));
     let pin = pin.transpose()?;
@@ -164,7 +177,8 @@ pub async fn run(
         user = user.or(Some(&login.user));
         // ssh closes every other inherited file. It opens this one anew, and so reads from the
         // start; as input for the device the file is at its end.
-        let mut key = child::memory_file(&format!("{}\n", login.secret.trim().replace('\r', "")))?;
+        let mut key =
+            subprocess::memory_file(&format!("{}\n", login.secret.trim().replace('\r', "")))?;
         let _ = key.seek(SeekFrom::End(0));
         ssh.stdin(key).args(["-oIdentitiesOnly=yes", "-i/dev/stdin"]);
     }
@@ -179,10 +193,10 @@ pub async fn run(
 }
 
 /// The host key, without a login. A key that differs from the pin is an error.
-pub async fn host_key(target: &Target) -> Result<String, Miss> {
+pub async fn host_key(target: &ProbeTarget) -> Result<String, CheckFailure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
     let known = Scratch::new(&pinned.unwrap_or_default())?;
-    let mut ssh = child::command("ssh");
+    let mut ssh = subprocess::command("ssh");
     ssh.args(["-oStrictHostKeyChecking=accept-new", "-oPreferredAuthentications=none"]);
     known.as_known_hosts(&mut ssh);
     let ended = call(ssh, target, "true", LIMIT).await?;

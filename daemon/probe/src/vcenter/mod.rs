@@ -2,12 +2,12 @@
 
 mod soap;
 
-use crate::evidence::{Done, tell};
-use crate::expiry;
+use crate::deadline;
+use crate::report::{Done, print_line};
 use soap::{Session, Xml, reference};
-use tiebeam_devices::cell::{Fault, Miss};
-use tiebeam_devices::entry::{Identity, Pins, Target};
-use tiebeam_devices::order::{Finding, Logins};
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::entry::{MachineIdentity, Pins, ProbeTarget};
+use tiebeam_devices::probe_protocol::{DeviceCredentials, DeviceReport};
 use tiebeam_devices::vcenter::Host;
 
 const HOST: &str = "HostSystem";
@@ -15,7 +15,11 @@ const FACTS: [&str; 4] =
     ["name", "hardware.systemInfo", "runtime.connectionState", "runtime.inMaintenanceMode"];
 
 /// One host in full, or all hosts in short.
-pub async fn ask(target: &Target, logins: &Logins, name: Option<&str>) -> Result<Finding, Miss> {
+pub async fn query(
+    target: &ProbeTarget,
+    logins: &DeviceCredentials,
+    name: Option<&str>,
+) -> Result<DeviceReport, CheckFailure> {
     let mut session = Session::open(target, logins, name.is_none()).await?;
     let hosts = match name {
         Some(name) => one_host(&mut session, name).await.map(|one| vec![one]),
@@ -23,15 +27,20 @@ pub async fn ask(target: &Target, logins: &Logins, name: Option<&str>) -> Result
     };
     let pins = Pins { bmc: Some(session.key.clone()), ..Pins::default() };
     session.close().await;
-    Ok(Finding {
+    Ok(DeviceReport {
         hosts: hosts?.into_iter().map(|(_, host)| host).collect(),
         pins,
-        ..Finding::default()
+        ..DeviceReport::default()
     })
 }
 
 /// Sends a host into maintenance mode or out of it, unless the host is there already.
-pub async fn change(target: &Target, logins: &Logins, name: &str, enters: bool) -> Done {
+pub async fn change(
+    target: &ProbeTarget,
+    logins: &DeviceCredentials,
+    name: &str,
+    enters: bool,
+) -> Done {
     let mut session = Session::open(target, logins, false).await?;
     let done = async {
         let (id, host) = one_host(&mut session, name).await?;
@@ -42,9 +51,11 @@ pub async fn change(target: &Target, logins: &Logins, name: &str, enters: bool) 
             (false, false, Some(task)) => ("CancelTask", ("Task", task.as_str()), ""),
             _ => return Ok(true),
         };
-        expiry::check(soap::ANSWER.as_secs())?;
+        deadline::check(soap::ANSWER.as_secs())?;
         let answer = session.call(method, object, arguments).await;
-        tell(answer.as_ref().map_or_else(|miss| miss.why.clone(), |_| format!("sent {method}")));
+        print_line(
+            answer.as_ref().map_or_else(|miss| miss.why.clone(), |_| format!("sent {method}")),
+        );
         Ok(answer.is_ok())
     };
     let done = done.await;
@@ -58,7 +69,7 @@ async fn retrieve(
     (start, list): ((&str, &str), &str),
     kind: &str,
     properties: &[&str],
-) -> Result<String, Miss> {
+) -> Result<String, CheckFailure> {
     let paths =
         String::from_iter(properties.iter().map(|path| format!("<pathSet>{path}</pathSet>")));
     let wanted = format!(
@@ -73,7 +84,7 @@ async fn retrieve(
 }
 
 /// The hosts with their ids. The view ends with the session.
-async fn all_hosts(session: &mut Session) -> Result<Vec<(String, Host)>, Miss> {
+async fn all_hosts(session: &mut Session) -> Result<Vec<(String, Host)>, CheckFailure> {
     let root = reference("container", ("Folder", &session.named("rootFolder")));
     let (manager, wanted) = (
         session.named("viewManager"),
@@ -96,7 +107,11 @@ fn describe(object: Xml<'_>) -> (String, Host) {
         filled(system.first("serialNumber")).or(tag("SerialNumberTag")).or(tag("ServiceTag"));
     let host = Host {
         name: name.text(),
-        is: Identity { uuid: filled(system.first("uuid")), serial, ..Identity::default() },
+        is: MachineIdentity {
+            uuid: filled(system.first("uuid")),
+            serial,
+            ..MachineIdentity::default()
+        },
         is_connected: connection.0 == "connected",
         is_in_maintenance: maintenance.0 == "true",
         ..Host::default()
@@ -104,10 +119,10 @@ fn describe(object: Xml<'_>) -> (String, Host) {
     (object.first("obj").text(), host)
 }
 
-async fn one_host(session: &mut Session, name: &str) -> Result<(String, Host), Miss> {
+async fn one_host(session: &mut Session, name: &str) -> Result<(String, Host), CheckFailure> {
     let found = all_hosts(session).await?.into_iter().find(|(_, host)| host.name == name);
-    let (id, mut host) =
-        found.ok_or_else(|| Fault::Refused.because(format!("vCenter has no host {name}")))?;
+    let (id, mut host) = found
+        .ok_or_else(|| CheckFailureKind::Refused.because(format!("vCenter has no host {name}")))?;
     let facts = ["name", "runtime.powerState"];
     let guests = retrieve(session, ((HOST, &id), "vm"), "VirtualMachine", &facts).await?;
     let running = Xml(&guests)

@@ -11,9 +11,9 @@ use hyper_util::rt::TokioIo;
 use quick_xml::escape::{escape, unescape};
 use quick_xml::events::Event;
 use std::time::Duration;
-use tiebeam_devices::cell::{Fault, Miss};
-use tiebeam_devices::entry::Target;
-use tiebeam_devices::order::Logins;
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::entry::ProbeTarget;
+use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// Time for one answer.
 pub const ANSWER: Duration = Duration::from_secs(30);
@@ -68,8 +68,8 @@ pub struct Session {
     pub key: String,
 }
 
-fn broken(error: impl std::fmt::Display) -> Miss {
-    Fault::Silent.because(format!("vCenter does not answer: {error}"))
+fn broken(error: impl std::fmt::Display) -> CheckFailure {
+    CheckFailureKind::Silent.because(format!("vCenter does not answer: {error}"))
 }
 
 /// An element that names an object.
@@ -80,17 +80,17 @@ pub fn reference(element: &str, (kind, id): (&str, &str)) -> String {
 impl Session {
     /// Logs in. A key without a pin gets the password only if `trusts_first`.
     pub async fn open(
-        target: &Target,
-        logins: &Logins,
+        target: &ProbeTarget,
+        logins: &DeviceCredentials,
         trusts_first: bool,
-    ) -> Result<Session, Miss> {
+    ) -> Result<Session, CheckFailure> {
         let way = target.bmc.clone().unwrap_or_default();
         let login = credential::login(logins, way.credential.as_ref())?;
         let peer = tls::connect(&way, bmc::locate(&way).await?, ANSWER).await;
         let peer = peer.map_err(|miss| broken(miss.why.replace("; use kind: ipmi", "")))?;
         if !target.pins.bmc.as_ref().map_or(trusts_first, |pin| *pin == peer.key) {
             let why = format!("vCenter's key is not the pinned one: {}; see vcenter_set", peer.key);
-            return Err(Fault::Changed.because(why));
+            return Err(CheckFailureKind::Changed.because(why));
         }
         let (sender, connection) =
             http1::handshake(TokioIo::new(peer.stream)).await.map_err(broken)?;
@@ -113,13 +113,13 @@ impl Session {
         Xml(&self.content).first(name).text()
     }
 
-    /// Calls a method of an object. vCenter's own no is [`Fault::Refused`].
+    /// Calls a method of an object. vCenter's own no is [`CheckFailureKind::Refused`].
     pub async fn call(
         &mut self,
         method: &str,
         object: (&str, &str),
         arguments: &str,
-    ) -> Result<String, Miss> {
+    ) -> Result<String, CheckFailure> {
         let this = reference("_this", object);
         let body = format!(
             "<Envelope xmlns=\"http://schemas.xmlsoap.org/soap/envelope/\"><Body>\
@@ -145,7 +145,7 @@ impl Session {
         match Xml(&text).all("Fault").first() {
             None if head.status.is_success() => Ok(text),
             None => Err(broken(head.status)),
-            Some(fault) => Err(Fault::Refused.because(format!(
+            Some(fault) => Err(CheckFailureKind::Refused.because(format!(
                 "vCenter refuses {method}: {}",
                 fault.first("faultstring").text()
             ))),

@@ -4,14 +4,14 @@
 //! does when a new leader overrules an old one; nothing is ever erased on disk for that.
 
 use super::format::{Link, RecordKind, decode_hard_state};
-use crate::entry::{Entry, HardState, Mark};
+use crate::entry::{Entry, HardState, LogPosition};
 use bytes::Bytes;
 
 /// The log being rebuilt.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Replay {
     /// Position before the first entry.
-    pub floor: Mark,
+    pub floor: LogPosition,
     pub entries: Vec<Entry>,
     pub hard_state: HardState,
     /// Whether a link was seen: the first one says where the log begins.
@@ -20,12 +20,12 @@ pub(crate) struct Replay {
 
 impl Replay {
     /// Position of the last entry.
-    pub(crate) fn last(&self) -> Mark {
+    pub(crate) fn last(&self) -> LogPosition {
         self.entries.last().map_or(self.floor, Entry::mark)
     }
 
     /// Takes one valid record. False if it cannot follow what came before.
-    pub(crate) fn take(&mut self, kind: RecordKind, mark: Mark, payload: &[u8]) -> bool {
+    pub(crate) fn take(&mut self, kind: RecordKind, mark: LogPosition, payload: &[u8]) -> bool {
         match kind {
             RecordKind::Opened => true,
             RecordKind::HardState => match decode_hard_state(payload) {
@@ -54,7 +54,7 @@ impl Replay {
         }
     }
 
-    fn link(&mut self, link: &Link, mark: Mark) {
+    fn link(&mut self, link: &Link, mark: LogPosition) {
         self.hard_state = link.hard_state;
         if !self.started {
             self.floor = mark;

@@ -11,8 +11,8 @@ use super::format::{
 };
 use super::replay::Replay;
 use super::{Damage, DamageReason, Finding, FindingKind};
-use crate::entry::Mark;
-use crate::seams::{Disk, DiskError, FileId, OpenMode};
+use crate::entry::LogPosition;
+use crate::env::{Disk, DiskError, FileId, OpenMode};
 
 /// Bytes read at once.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -21,7 +21,7 @@ const QUIET_BYTES: usize = 64 << 10;
 
 /// A segment that was read.
 #[derive(Debug, Clone)]
-pub(crate) struct Found {
+pub(crate) struct ScannedSegment {
     pub sequence: u64,
     pub path: String,
     pub file_len: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Found {
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     pub replay: Replay,
-    pub segments: Vec<Found>,
+    pub segments: Vec<ScannedSegment>,
     pub spares: Vec<String>,
     pub damage: Option<Damage>,
     pub torn_bytes: u64,
@@ -147,7 +147,7 @@ impl Scan {
             }
         }
         let file_len = disk.file_len(file)?;
-        let mut found = Found {
+        let mut found = ScannedSegment {
             sequence,
             path: path.to_owned(),
             file_len,
@@ -177,7 +177,7 @@ impl Scan {
         &mut self,
         disk: &mut D,
         file: FileId,
-        found: &mut Found,
+        found: &mut ScannedSegment,
     ) -> Result<Result<(), (String, u64, DamageReason)>, DiskError> {
         let mut window = Window::new(file, found.file_len);
         while let Some(header) = window.fetch(disk, found.end, RECORD_HEADER)? {
@@ -199,7 +199,7 @@ impl Scan {
             {
                 return Ok(Err(damage));
             }
-            let mark = Mark { index: header.index, term: header.term };
+            let mark = LogPosition { index: header.index, term: header.term };
             if !self.replay.take(kind, mark, payload) {
                 let reason = DamageReason::OutOfOrder;
                 return Ok(Err((found.path.clone(), found.end, reason)));

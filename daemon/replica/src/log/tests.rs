@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::entry::EntryKind;
-use crate::seams::mem::{MemDisk, SeededRng, Stop};
+use crate::env::mem::{CrashMode, MemDisk, SeededRng};
 use bytes::Bytes;
 
 const SEGMENT: &str = "log/seg-00000000000000000001";
@@ -16,8 +16,8 @@ fn entry(index: u64, term: u64, payload: &[u8]) -> Entry {
     Entry { index, term, kind: EntryKind::Normal, payload }
 }
 
-fn group(entries: Vec<Entry>) -> Group {
-    Group { entries, must_sync: true, ..Group::default() }
+fn group(entries: Vec<Entry>) -> WriteBatch {
+    WriteBatch { entries, must_sync: true, ..WriteBatch::default() }
 }
 
 fn open_seeded<D: Disk>(disk: D, seed: u64) -> (Log<D>, Recovered) {
@@ -60,8 +60,10 @@ fn a_group_costs_one_write_one_sync_and_a_mark() {
     let after = disk.calls();
     assert_eq!(after.syncs - before.syncs, 1);
     assert_eq!(after.writes - before.writes, 2, "the group and the head's mark");
-    let unsynced =
-        Group { hard_state: Some(HardState { term: 1, vote: 1, commit: 33 }), ..Group::default() };
+    let unsynced = WriteBatch {
+        hard_state: Some(HardState { term: 1, vote: 1, commit: 33 }),
+        ..WriteBatch::default()
+    };
     log.append(&unsynced).unwrap();
     assert_eq!(disk.calls().syncs, after.syncs, "a commit index alone is not synced");
 }
@@ -70,19 +72,19 @@ fn a_group_costs_one_write_one_sync_and_a_mark() {
 fn everything_synced_comes_back() {
     let disk = MemDisk::new();
     let (mut log, empty) = open(&disk);
-    assert_eq!((empty.last(), empty.entries.len()), (Mark::default(), 0));
+    assert_eq!((empty.last(), empty.entries.len()), (LogPosition::default(), 0));
     let hard_state = HardState { term: 3, vote: 65_537, commit: 9 };
-    let reset = Some(Mark { index: 7, term: 2 });
+    let reset = Some(LogPosition { index: 7, term: 2 });
     let entries = vec![entry(8, 2, b"a"), entry(9, 3, b"")];
     let written =
-        Group { number: 1, reset, hard_state: Some(hard_state), entries, must_sync: true };
+        WriteBatch { number: 1, reset, hard_state: Some(hard_state), entries, must_sync: true };
     log.append(&written).unwrap();
-    disk.restart(Stop::LoseAll);
+    disk.restart(CrashMode::LoseAll);
     let (log, recovered) = open(&disk);
     assert_eq!(recovered.entries, written.entries);
     assert_eq!(recovered.hard_state, hard_state);
-    assert_eq!(recovered.floor, Mark { index: 7, term: 2 });
-    assert_eq!((log.last(), recovered.torn_bytes), (Mark { index: 9, term: 3 }, 0));
+    assert_eq!(recovered.floor, LogPosition { index: 7, term: 2 });
+    assert_eq!((log.last(), recovered.torn_bytes), (LogPosition { index: 9, term: 3 }, 0));
     assert!(verify(&mut disk.clone(), "log").unwrap().is_empty());
 }
 
@@ -112,7 +114,7 @@ fn a_tail_torn_at_any_byte_is_cut_and_writing_goes_on() {
         // The bytes of an index below 256 end in zeros, so a cut may hide behind them.
         assert!(recovered.torn_bytes <= cut - ends[1]);
         log.append(&group(vec![entry(3, 2, b"other")])).unwrap();
-        torn.restart(Stop::LoseAll);
+        torn.restart(CrashMode::LoseAll);
         let (_, recovered) = open(&torn);
         assert_eq!(recovered.entries[2], entry(3, 2, b"other"));
         assert_eq!(recovered.entries.len(), 3);
@@ -128,7 +130,7 @@ fn a_torn_group_commits_nothing_of_the_tail_that_it_replaces() {
     let (mut log, _) = open(&disk);
     let entries = vec![entry(2, 2, b"new"), entry(3, 2, b"new")];
     let hard_state = Some(HardState { term: 2, vote: 1, commit: 3 });
-    log.append(&Group { hard_state, ..group(entries) }).unwrap();
+    log.append(&WriteBatch { hard_state, ..group(entries) }).unwrap();
     let end = log.current.offset;
     let whole = disk.content(SEGMENT).unwrap();
     for cut in ends[2]..=end {
@@ -206,9 +208,9 @@ fn segments_are_recycled_and_their_old_records_never_come_back() {
     assert!(disk.paths().len() <= 7, "{:?}", disk.paths());
     let end = log.current.offset;
     let path = log.current.path.clone();
-    disk.restart(Stop::LoseAll);
+    disk.restart(CrashMode::LoseAll);
     let (_, recovered) = open(&disk);
-    assert_eq!(recovered.last(), Mark { index: 400, term: 1 });
+    assert_eq!(recovered.last(), LogPosition { index: 400, term: 1 });
     assert!(recovered.floor.index > 300 && recovered.floor.index <= 370);
     let content = disk.content(&path).unwrap();
     assert!(content[end as usize..].iter().any(|byte| *byte != 0), "leftovers lie there");
@@ -247,7 +249,7 @@ fn a_new_leader_replaces_a_suffix_also_after_a_crash() {
     let (mut log, _) = open(&disk);
     log.append(&group((1..=5).map(|index| entry(index, 1, b"old")).collect())).unwrap();
     log.append(&group(vec![entry(3, 2, b"new"), entry(4, 2, b"new")])).unwrap();
-    disk.restart(Stop::LoseAll);
+    disk.restart(CrashMode::LoseAll);
     let (_, recovered) = open(&disk);
     let marks: Vec<_> = recovered.entries.iter().map(|one| (one.index, one.term)).collect();
     assert_eq!(marks, [(1, 1), (2, 1), (3, 2), (4, 2)]);
@@ -268,11 +270,11 @@ fn what_a_failed_sync_left_in_the_cache_is_written_again_before_it_is_believed()
     let (mut log, _) = open(&disk);
     disk.fail_sync_after(0);
     assert!(log.append(&group(vec![entry(4, 1, &[4; 1500])])).is_err());
-    disk.restart(Stop::Kill);
+    disk.restart(CrashMode::Kill);
     let (mut log, recovered) = open(&disk);
     assert_eq!(recovered.last().index, 4, "the cache still shows it");
     log.append(&group(vec![entry(5, 1, b"acknowledged")])).unwrap();
-    disk.restart(Stop::LoseAll);
+    disk.restart(CrashMode::LoseAll);
     assert_eq!(open(&disk).1.last().index, 5);
 }
 
@@ -284,10 +286,10 @@ fn a_failed_sync_poisons_the_log_for_ever_and_a_full_disk_too() {
     disk.fail_sync_after(0);
     let failed = log.append(&group(vec![entry(2, 1, b"doubtful")]));
     assert!(matches!(failed, Err(LogError::Persist { .. })), "{failed:?}");
-    disk.restart(Stop::Kill);
+    disk.restart(CrashMode::Kill);
     assert!(matches!(log.append(&group(vec![entry(3, 1, b"x")])), Err(LogError::Poisoned)));
     assert!(matches!(log.prepare(), Err(LogError::Poisoned)));
-    disk.restart(Stop::KeepAll);
+    disk.restart(CrashMode::KeepAll);
     assert_eq!(open(&disk).1.last().index, 1);
 
     let full = MemDisk::new();
@@ -302,11 +304,11 @@ fn a_failed_sync_poisons_the_log_for_ever_and_a_full_disk_too() {
 fn what_a_start_returned_is_durable_although_it_was_only_written() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
-    let lazy = Group { entries: vec![entry(1, 1, b"written")], ..Group::default() };
+    let lazy = WriteBatch { entries: vec![entry(1, 1, b"written")], ..WriteBatch::default() };
     log.append(&lazy).unwrap();
-    disk.restart(Stop::Kill);
+    disk.restart(CrashMode::Kill);
     assert_eq!(open(&disk).1.last().index, 1);
-    disk.restart(Stop::LoseAll);
+    disk.restart(CrashMode::LoseAll);
     assert_eq!(open(&disk).1.last().index, 1, "the first start vouched for it");
 }
 
@@ -317,7 +319,7 @@ fn a_group_larger_than_a_segment_is_written_whole() {
     log.append(&group(vec![entry(1, 1, b"small")])).unwrap();
     log.append(&group(vec![entry(2, 1, &vec![9; 50 << 10])])).unwrap();
     log.append(&group(vec![entry(3, 1, b"small")])).unwrap();
-    disk.restart(Stop::LoseAll);
+    disk.restart(CrashMode::LoseAll);
     let (_, recovered) = open(&disk);
     assert_eq!(recovered.last().index, 3);
     assert_eq!(recovered.entries[1].payload.len(), 50 << 10);
@@ -328,11 +330,11 @@ fn nothing_old_is_dropped_before_the_new_beginning_is_durable() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
     log.append(&group(vec![entry(1, 1, &[1; 7 << 10])])).unwrap();
-    let lazy = Group { entries: vec![entry(2, 1, &[2; 2 << 10])], ..Group::default() };
+    let lazy = WriteBatch { entries: vec![entry(2, 1, &[2; 2 << 10])], ..WriteBatch::default() };
     log.append(&lazy).unwrap();
     assert_eq!(log.counters().rolls, 1);
     assert_eq!(log.compact_to(1).unwrap(), 1);
-    disk.restart(Stop::LoseAll);
+    disk.restart(CrashMode::LoseAll);
     let (_, recovered) = open(&disk);
     assert_eq!((recovered.floor.index, recovered.last().index), (1, 2));
 }
@@ -353,13 +355,13 @@ fn a_segment_whose_folder_could_not_be_synced_keeps_no_later_one() {
 /// was under way when the node stopped.
 #[derive(Default, Clone)]
 struct Model {
-    floor: Mark,
+    floor: LogPosition,
     entries: Vec<Entry>,
     hard_state: HardState,
 }
 
 impl Model {
-    fn take(&mut self, group: &Group) {
+    fn take(&mut self, group: &WriteBatch) {
         if let Some(reset) = group.reset {
             self.floor = reset;
             self.entries.clear();
@@ -376,13 +378,13 @@ impl Model {
     }
 }
 
-fn random_group(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -> Group {
-    let mut group = Group { must_sync: !rng.one_in(6), ..Group::default() };
+fn random_group(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -> WriteBatch {
+    let mut group = WriteBatch { must_sync: !rng.one_in(6), ..WriteBatch::default() };
     let committed = committed.max(model.floor.index);
     let mut next = model.last() + 1;
     if rng.one_in(40) {
         next += rng.below(5);
-        group.reset = Some(Mark { index: next - 1, term });
+        group.reset = Some(LogPosition { index: next - 1, term });
     } else if rng.one_in(6) && model.last() > committed {
         next -= rng.below(model.last() - committed);
     }
@@ -401,16 +403,16 @@ fn random_group(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -
 
 /// The groups since the last acknowledged one, each with the log before it. A recovered log must
 /// be one of these, with any number of the leading records of the group that followed.
-fn explain(recovered: &Recovered, since: &[(Model, Group)]) -> Result<Model, String> {
+fn explain(recovered: &Recovered, since: &[(Model, WriteBatch)]) -> Result<Model, String> {
     for (before, group) in since.iter().rev() {
         let parts = group.entries.len() + 2;
         for records in (0..=parts).rev() {
             let mut state = before.clone();
-            state.take(&Group {
+            state.take(&WriteBatch {
                 reset: group.reset.filter(|_| records > 0),
                 hard_state: group.hard_state.filter(|_| records > 1),
                 entries: group.entries[..records.saturating_sub(2)].to_vec(),
-                ..Group::default()
+                ..WriteBatch::default()
             });
             if same(&state, recovered) {
                 return Ok(state);
@@ -440,7 +442,7 @@ fn reopen(disk: &MemDisk, rng: &mut SeededRng) -> Result<(Log<MemDisk>, Recovere
         match Log::open(disk.clone(), "log", settings(), seed) {
             Ok(Opened::Sound(log, recovered)) => return Ok((log, recovered)),
             Ok(Opened::Damaged(damage, _)) => return Err(damage.to_string()),
-            Err(_) => disk.restart(Stop::Random(rng.next_u64())),
+            Err(_) => disk.restart(CrashMode::Random(rng.next_u64())),
         }
     }
 }
@@ -452,25 +454,25 @@ fn life(seed: u64, early: bool) -> Result<(), String> {
     let disk = MemDisk::new();
     let mut model = Model::default();
     let mut committed = 0;
-    let mut since = vec![(model.clone(), Group::default())];
+    let mut since = vec![(model.clone(), WriteBatch::default())];
     for term in 1..=6 {
         let (mut log, recovered) = reopen(&disk, &mut rng)?;
         model = explain(&recovered, &since)?;
         if model.last() < committed {
             return Err(format!("{} was acknowledged and is gone", committed));
         }
-        since = vec![(model.clone(), Group::default())];
+        since = vec![(model.clone(), WriteBatch::default())];
         disk.crash_after(rng.below(160));
         loop {
             let group = random_group(&mut rng, &model, committed, term);
             since.push((model.clone(), group.clone()));
             let must_sync = group.must_sync && !early;
-            if log.append(&Group { must_sync, ..group.clone() }).is_err() {
+            if log.append(&WriteBatch { must_sync, ..group.clone() }).is_err() {
                 break;
             }
             model.take(&group);
             if group.must_sync {
-                since = vec![(model.clone(), Group::default())];
+                since = vec![(model.clone(), WriteBatch::default())];
                 committed = committed.max(model.last().saturating_sub(rng.below(8)));
             }
             if rng.one_in(10) && log.compact_to(committed).is_err()
@@ -479,7 +481,12 @@ fn life(seed: u64, early: bool) -> Result<(), String> {
                 break;
             }
         }
-        let stops = [Stop::Kill, Stop::LoseAll, Stop::KeepAll, Stop::Random(rng.next_u64())];
+        let stops = [
+            CrashMode::Kill,
+            CrashMode::LoseAll,
+            CrashMode::KeepAll,
+            CrashMode::Random(rng.next_u64()),
+        ];
         disk.restart(stops[rng.below(4) as usize]);
     }
     let (_, recovered) = reopen(&disk, &mut rng)?;

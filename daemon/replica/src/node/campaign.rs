@@ -45,7 +45,7 @@ impl Node {
 mod tests {
     use crate::entry::{Entry, EntryKind};
     use crate::membership::{Change, Membership};
-    use crate::node::bus::{Bus, settings, start};
+    use crate::node::test_network::{Bus, settings, start};
     use crate::node::{Envelope, Input, Node, Output, Role};
     use bytes::Bytes;
     use raft::eraftpb::{self, MessageType};

@@ -4,10 +4,10 @@
 
 use super::*;
 use crate::entry::{Entry, EntryKind};
+use crate::env::Rng;
+use crate::env::mem::{CrashMode, MemDisk, SeededRng};
 use crate::log::{Log, LogSettings};
 use crate::recovery::{FIRST_MARK, SNAPSHOT_FOLDER, bootstrap, recover};
-use crate::seams::Rng;
-use crate::seams::mem::{MemDisk, SeededRng, Stop};
 use crate::snapshot::{self, SnapshotMeta};
 use std::collections::BTreeSet;
 
@@ -20,10 +20,10 @@ struct Member {
     node: Node,
     log: Log<MemDisk>,
     /// What the log writer has not done yet, with the body of a snapshot to be installed first.
-    groups: VecDeque<(Group, Option<(SnapshotMeta, Bytes)>)>,
+    groups: VecDeque<(WriteBatch, Option<(SnapshotMeta, Bytes)>)>,
     committed: VecDeque<Entry>,
     state: Vec<u64>,
-    applied: Mark,
+    applied: LogPosition,
     snapshot_index: u64,
 }
 
@@ -41,7 +41,7 @@ struct Truth {
 struct World {
     rng: SeededRng,
     members: BTreeMap<u64, Member>,
-    flight: Vec<(u64, u64, Bytes)>,
+    in_transit: Vec<(u64, u64, Bytes)>,
     cut: BTreeSet<(u64, u64)>,
     truth: Truth,
     next: u64,
@@ -96,8 +96,8 @@ impl World {
             bootstrap(disk.clone(), log_settings(), seed, meta, &[]).unwrap();
             members.insert(id, boot(id, disk, &mut rng));
         }
-        let (flight, cut) = (Vec::new(), BTreeSet::new());
-        World { rng, members, flight, cut, truth: Truth::default(), next: 1 }
+        let (in_transit, cut) = (Vec::new(), BTreeSet::new());
+        World { rng, members, in_transit, cut, truth: Truth::default(), next: 1 }
     }
 
     fn anyone(&mut self) -> u64 {
@@ -142,13 +142,13 @@ impl World {
     }
 
     fn deliver(&mut self) {
-        if self.flight.is_empty() {
+        if self.in_transit.is_empty() {
             return;
         }
-        let nth = self.rng.below(self.flight.len() as u64) as usize;
+        let nth = self.rng.below(self.in_transit.len() as u64) as usize;
         let (from, to, bytes) = match self.rng.below(12) {
-            0 => self.flight[nth].clone(), // arrives again later
-            _ => self.flight.swap_remove(nth),
+            0 => self.in_transit[nth].clone(), // arrives again later
+            _ => self.in_transit.swap_remove(nth),
         };
         if !self.rng.one_in(12) && !self.cut.contains(&(from, to)) {
             self.input(to, Input::Message { from, bytes });
@@ -157,7 +157,12 @@ impl World {
 
     fn power_cut(&mut self, id: u64) {
         let member = self.members.remove(&id).unwrap();
-        let stops = [Stop::Kill, Stop::LoseAll, Stop::KeepAll, Stop::Random(self.rng.next_u64())];
+        let stops = [
+            CrashMode::Kill,
+            CrashMode::LoseAll,
+            CrashMode::KeepAll,
+            CrashMode::Random(self.rng.next_u64()),
+        ];
         member.disk.restart(stops[self.rng.below(4) as usize]);
         self.truth.proposed.retain(|(_, owner), _| *owner != id);
         let member = boot(id, member.disk, &mut self.rng);
@@ -246,9 +251,9 @@ impl World {
                     for envelope in envelopes {
                         let peer = envelope.to();
                         let snapshot = envelope.snapshot().is_some();
-                        let lost = self.flight.len() >= FLIGHT_MAX;
+                        let lost = self.in_transit.len() >= FLIGHT_MAX;
                         if !lost {
-                            self.flight.push((id, peer, envelope.encode().into()));
+                            self.in_transit.push((id, peer, envelope.encode().into()));
                         }
                         if snapshot {
                             let told = Input::SnapshotSent { peer, delivered: !lost };
@@ -286,7 +291,7 @@ impl World {
                     self.write(id);
                     self.apply(id);
                 }
-                for (from, to, bytes) in std::mem::take(&mut self.flight) {
+                for (from, to, bytes) in std::mem::take(&mut self.in_transit) {
                     self.input(to, Input::Message { from, bytes });
                 }
             }

@@ -1,7 +1,7 @@
 //! Nodes without disks: one alone, and three over a bus of messages. Each of raft's known traps
 //! has its test here or beside the code that avoids it.
 
-use super::bus::{Bus, settings, start};
+use super::test_network::{Bus, settings, start};
 use super::*;
 use crate::entry::{Entry, EntryKind};
 use crate::membership::Change;
@@ -101,7 +101,7 @@ fn a_stale_commit_index_is_lifted_to_the_snapshot_and_never_above_the_log() {
             payload: Bytes::from_static(b"x"),
         };
         let begun = Start {
-            snapshot: SnapshotMeta { mark: Mark { index: 3, term: 1 }, ..first_snapshot(1) },
+            snapshot: SnapshotMeta { mark: LogPosition { index: 3, term: 1 }, ..first_snapshot(1) },
             entries: (2..=5).map(entry).collect(),
             hard_state: HardState { term: 1, vote: 1, commit },
             ..start(Membership::of_voters([1]))
@@ -116,8 +116,11 @@ fn a_stale_commit_index_is_lifted_to_the_snapshot_and_never_above_the_log() {
 fn a_log_that_does_not_fit_its_snapshot_is_refused() {
     for (snapshot, floor) in [(1, 4), (9, 1)] {
         let begun = Start {
-            snapshot: SnapshotMeta { mark: Mark { index: snapshot, term: 1 }, ..first_snapshot(1) },
-            floor: Mark { index: floor, term: 1 },
+            snapshot: SnapshotMeta {
+                mark: LogPosition { index: snapshot, term: 1 },
+                ..first_snapshot(1)
+            },
+            floor: LogPosition { index: floor, term: 1 },
             ..start(Membership::of_voters([1]))
         };
         let refused = Node::new(settings(1), begun);
@@ -505,7 +508,7 @@ fn a_snapshot_may_be_applied_before_it_is_persisted() {
         _ => None,
     });
     let group = group.expect("the log begins anew");
-    assert_eq!(group.reset, Some(Mark { index: 50, term: 2 }));
+    assert_eq!(group.reset, Some(LogPosition { index: 50, term: 2 }));
     // State is there at once; the log's writer still waits for its disk.
     node.step(Input::Applied { index: 50 });
     assert_eq!(node.status().applied, 1);

@@ -94,7 +94,7 @@ pub async fn connect(
             Ok(stream) => {
                 link.note_denied(false);
                 link.address_worked(&address);
-                link.hear();
+                link.record_contact();
                 return Ok(stream);
             }
             Err(error) => {

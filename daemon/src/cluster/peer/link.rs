@@ -3,9 +3,9 @@
 //! A link lives as long as the member is in the directory; `gone` ends everything that belongs to
 //! it. It does no I/O. `stream`, `requests` and `door` work with it.
 
-use super::names::Names;
 use super::outbox::Outbox;
 use super::requests::Client;
+use super::resolver::Resolver;
 use super::wire::Purpose;
 use super::{PeerAddress, PeerId};
 use arc_swap::ArcSwap;
@@ -36,7 +36,7 @@ pub struct Link {
     /// Held by whoever reads its stream, so that a new one begins when the former has ended.
     pub reading: tokio::sync::Mutex<()>,
     /// Where its names lead.
-    pub names: Names,
+    pub names: Resolver,
     key_hash: String,
     address: ArcSwap<String>,
     worked: Mutex<Vec<String>>,
@@ -50,12 +50,12 @@ pub struct Link {
     left: AtomicBool,
     /// It said that this node is no member.
     denies: AtomicBool,
-    seats: Mutex<Vec<Seat>>,
+    slots: Mutex<Vec<ConnectionSlot>>,
 }
 
 /// The place of one incoming connection.
 #[derive(Clone, Debug)]
-pub struct Seat {
+pub struct ConnectionSlot {
     purpose: Purpose,
     /// Its end: a newer connection took its place, or the member is gone.
     pub close: CancellationToken,
@@ -77,7 +77,7 @@ impl Link {
             hurry: Notify::new(),
             client: tokio::sync::Mutex::default(),
             reading: tokio::sync::Mutex::default(),
-            names: Names::default(),
+            names: Resolver::default(),
             key_hash: member.key_hash.clone(),
             address: ArcSwap::from_pointee(member.address.clone()),
             worked: Mutex::default(),
@@ -87,7 +87,7 @@ impl Link {
             outage_told: AtomicBool::new(false),
             left: AtomicBool::new(false),
             denies: AtomicBool::new(false),
-            seats: Mutex::default(),
+            slots: Mutex::default(),
         }
     }
 
@@ -134,13 +134,13 @@ impl Link {
     }
 
     /// Something came from it.
-    pub fn hear(&self) {
+    pub fn record_contact(&self) {
         let micros = u64::try_from(self.made.elapsed().as_micros()).unwrap_or(u64::MAX - 1);
         self.heard.store(micros + 1, Ordering::Relaxed);
     }
 
     /// When something last came from it.
-    pub fn heard(&self) -> Option<Instant> {
+    pub fn last_contact(&self) -> Option<Instant> {
         let micros = self.heard.load(Ordering::Relaxed).checked_sub(1)?;
         Some(self.made + Duration::from_micros(micros))
     }
@@ -178,30 +178,30 @@ impl Link {
 
     /// A place for an incoming connection. The newest wins: when a member connects again, it has
     /// given the older connection up, whether that is known here or not.
-    pub fn take_seat(&self, purpose: Purpose) -> Seat {
-        let mut seats = self.seats.lock().unwrap_or_else(PoisonError::into_inner);
-        seats.retain(|seat| !seat.close.is_cancelled());
+    pub fn take_slot(&self, purpose: Purpose) -> ConnectionSlot {
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.retain(|slot| !slot.close.is_cancelled());
         let places = match purpose {
             Purpose::Stream => 1,
             Purpose::Requests => REQUESTS_MAX,
         };
-        let same: Vec<usize> = (0..seats.len())
-            .filter(|at| seats.get(*at).is_some_and(|seat| seat.purpose == purpose))
+        let same: Vec<usize> = (0..slots.len())
+            .filter(|at| slots.get(*at).is_some_and(|slot| slot.purpose == purpose))
             .collect();
         let surplus = (same.len() + 1).saturating_sub(places);
         for at in same.into_iter().take(surplus).rev() {
-            seats.remove(at).close.cancel();
+            slots.remove(at).close.cancel();
         }
-        let seat = Seat { purpose, close: self.gone.child_token() };
-        seats.push(seat.clone());
-        seat
+        let slot = ConnectionSlot { purpose, close: self.gone.child_token() };
+        slots.push(slot.clone());
+        slot
     }
 
     /// Incoming connections that are open.
     #[cfg(test)]
-    pub fn seats_taken(&self) -> usize {
-        let seats = self.seats.lock().unwrap_or_else(PoisonError::into_inner);
-        seats.iter().filter(|seat| !seat.close.is_cancelled()).count()
+    pub fn slots_taken(&self) -> usize {
+        let slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.iter().filter(|slot| !slot.close.is_cancelled()).count()
     }
 }
 
@@ -237,12 +237,12 @@ mod tests {
     #[test]
     fn the_newest_connections_have_the_seats() {
         let link = link();
-        let [old, new] = [Purpose::Stream; 2].map(|purpose| link.take_seat(purpose));
+        let [old, new] = [Purpose::Stream; 2].map(|purpose| link.take_slot(purpose));
         assert!(old.close.is_cancelled() && !new.close.is_cancelled());
-        let four = [Purpose::Requests; 4].map(|purpose| link.take_seat(purpose));
-        let closed: Vec<bool> = four.iter().map(|seat| seat.close.is_cancelled()).collect();
+        let four = [Purpose::Requests; 4].map(|purpose| link.take_slot(purpose));
+        let closed: Vec<bool> = four.iter().map(|slot| slot.close.is_cancelled()).collect();
         assert_eq!(closed, [true, false, false, false]);
-        assert_eq!((new.close.is_cancelled(), link.seats_taken()), (false, 4));
+        assert_eq!((new.close.is_cancelled(), link.slots_taken()), (false, 4));
         link.gone.cancel();
         assert!(four[3].close.is_cancelled());
     }
@@ -250,11 +250,11 @@ mod tests {
     #[test]
     fn what_was_heard_and_what_it_speaks_are_unknown_at_first() {
         let link = link();
-        assert_eq!((link.heard(), link.format()), (None, None));
+        assert_eq!((link.last_contact(), link.format()), (None, None));
         let before = Instant::now();
-        link.hear();
+        link.record_contact();
         link.speaks(0);
-        let heard = link.heard().expect("heard");
+        let heard = link.last_contact().expect("heard");
         assert!(heard <= Instant::now() && heard + Duration::from_micros(1) >= before);
         assert_eq!(link.format(), Some(0));
     }

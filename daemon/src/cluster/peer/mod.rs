@@ -12,13 +12,13 @@
 //! This module knows who is a member only by its [`Directory`] and what arrived only as bytes: it
 //! reads no State, no file, and never panics on what a peer sends. The daemon starts it once.
 
+mod accept;
 mod dial;
-mod door;
 mod link;
-mod names;
+mod log_throttle;
 mod outbox;
-mod quiet;
 mod requests;
+mod resolver;
 mod socket;
 mod stream;
 mod tls;
@@ -28,8 +28,8 @@ mod wire;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use accept::Acceptor;
 pub use dial::DialError;
-pub use door::Door;
 pub use requests::PeerError;
 pub use tls::{PeerTls, PeerTlsError};
 pub use wire::{FORMAT, FRAME_BYTES_MAX, KEEPALIVE};
@@ -41,8 +41,8 @@ use http_body_util::Full;
 use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
 use link::Link;
+use log_throttle::LogThrottle;
 use outbox::{Outbox, Put};
-use quiet::Quiet;
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
@@ -144,8 +144,8 @@ struct Shared {
     links: ArcSwap<HashMap<u64, Arc<Link>>>,
     /// Held while `links` is replaced.
     refreshing: Mutex<()>,
-    refusals: Quiet<IpAddr>,
-    dates: Quiet<u64>,
+    refusals: LogThrottle<IpAddr>,
+    dates: LogThrottle<u64>,
     counters: Counters,
 }
 
@@ -161,7 +161,7 @@ impl std::fmt::Debug for Peers {
 impl Peers {
     /// Starts to dial the members of the directory, until `stop`. Must be called inside a tokio
     /// runtime, on which requests then run; frames have a thread of their own. What dials this node
-    /// comes through [`Peers::door`].
+    /// comes through [`Peers::acceptor`].
     pub fn start(
         tls: Arc<PeerTls>,
         directory: Arc<dyn Directory>,
@@ -182,8 +182,8 @@ impl Peers {
             streams,
             links: ArcSwap::from_pointee(HashMap::new()),
             refreshing: Mutex::new(()),
-            refusals: Quiet::new(REFUSAL_EVERY),
-            dates: Quiet::new(DATES_EVERY),
+            refusals: LogThrottle::new(REFUSAL_EVERY),
+            dates: LogThrottle::new(DATES_EVERY),
             counters: Counters::default(),
         })));
         peers.refresh();
@@ -255,8 +255,8 @@ impl Peers {
     }
 
     /// When anything last came from a member.
-    pub fn heard(&self, peer: u64) -> Option<Instant> {
-        self.0.links.load().get(&peer)?.heard()
+    pub fn last_contact(&self, peer: u64) -> Option<Instant> {
+        self.0.links.load().get(&peer)?.last_contact()
     }
 
     /// A member said that it stops: until it dials again nothing is expected of it.
@@ -291,8 +291,8 @@ impl Peers {
     }
 
     /// What the front gives a connection to whose client offers `tiebeam-peer/1`.
-    pub fn door(&self) -> Arc<Door> {
-        Arc::new(Door::new(Arc::clone(&self.0)))
+    pub fn acceptor(&self) -> Arc<Acceptor> {
+        Arc::new(Acceptor::new(Arc::clone(&self.0)))
     }
 
     /// What was counted.
@@ -331,7 +331,7 @@ impl Shared {
             }
         }
         for link in new {
-            let task = stream::keep(Arc::clone(self), link);
+            let task = stream::maintain(Arc::clone(self), link);
             self.streams.spawn(crate::state::supervisor::stop_on_panic("peer-stream", task));
         }
     }
@@ -355,7 +355,7 @@ impl Shared {
     /// Notes that the dates of a member's certificate are not of today.
     fn warn_of_dates(&self, link: &Link, found: &str) {
         self.counters.dates_wrong.fetch_add(1, Ordering::Relaxed);
-        if self.dates.may(link.id.raft_id) {
+        if self.dates.allow(link.id.raft_id) {
             let node = link.id.node;
             tracing::warn!(node, found, "a peer's certificate is accepted beyond its dates");
         }
@@ -364,7 +364,7 @@ impl Shared {
     /// Counts a refused connection and logs it, unless its source was logged a moment ago.
     fn note_refusal(&self, source: IpAddr, reason: &str) {
         self.counters.refused.fetch_add(1, Ordering::Relaxed);
-        if self.refusals.may(source.to_canonical()) {
+        if self.refusals.allow(source.to_canonical()) {
             let reason = tiebeam_proto::report::one_line(reason);
             tracing::warn!(%source, reason, "a peer connection is refused");
         }

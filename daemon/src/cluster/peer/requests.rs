@@ -110,7 +110,7 @@ pub async fn send(
         let mut sender = connected(shared, link).await?;
         let mut failed = match sender.try_send_request(request).await {
             Ok(response) => {
-                link.hear();
+                link.record_contact();
                 return Ok(response);
             }
             Err(failed) => failed,
@@ -202,7 +202,7 @@ where
     let (service, from): (Arc<dyn PeerService>, PeerId) = (Arc::clone(&shared.service), link.id);
     let heard = Arc::clone(link);
     let answer = service_fn(move |request| {
-        heard.hear();
+        heard.record_contact();
         let answer = service.request(from, request);
         async move { Ok::<_, Infallible>(answer.await) }
     });

@@ -38,7 +38,7 @@ const READ_BYTES: usize = 64 << 10;
 const READ_BYTES_MIN: usize = 16 << 10;
 
 /// Keeps a stream to a member until the link is gone.
-pub async fn keep(shared: Arc<Shared>, link: Arc<Link>) {
+pub async fn maintain(shared: Arc<Shared>, link: Arc<Link>) {
     tokio::select! {
         () = link.gone.cancelled() => {}
         () = dial_again(&shared, &link) => {}
@@ -266,7 +266,7 @@ fn note_read(read: usize, silent: &mut u32, link: &Link) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed it"));
     }
     *silent = 0;
-    link.hear();
+    link.record_contact();
     Ok(())
 }
 

@@ -5,8 +5,8 @@
 //! again, and a removed member could come back with it. Reads no file.
 
 use super::verify::Verifier;
-use crate::home::certificate::{self, CertError};
-use crate::home::secret::Secret;
+use crate::local::certificate::{self, CertError};
+use crate::local::secret::Secret;
 use arc_swap::ArcSwap;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;

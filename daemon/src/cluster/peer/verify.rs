@@ -9,8 +9,8 @@
 use super::link::is_same_key;
 use super::tls::Material;
 use super::{Directory, Shared};
-use crate::home::certificate::{CertError, Holder, Summary};
-use crate::home::node_chain;
+use crate::local::cert_chain;
+use crate::local::certificate::{CertError, Holder, Summary};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -147,7 +147,7 @@ impl Verifier {
     /// Whoever may not serve (a user) has no node certificate.
     fn check_chain(&self, leaf: &CertificateDer<'_>, summary: &Summary) -> Result<(), Refusal> {
         let Material { roots, provider, .. } = &*self.material;
-        node_chain::check_chain(leaf, summary, roots, provider).map_err(Refusal::Chain)
+        cert_chain::check_chain(leaf, summary, roots, provider).map_err(Refusal::Chain)
     }
 }
 
@@ -185,7 +185,7 @@ impl ServerCertVerifier for Verifier {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_chain::refuse_old_tls()
+        cert_chain::refuse_old_tls()
     }
 
     fn verify_tls13_signature(
@@ -194,11 +194,11 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_chain::check_signature(&self.material.provider, message, leaf, signature)
+        cert_chain::check_signature(&self.material.provider, message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        node_chain::schemes(&self.material.provider)
+        cert_chain::schemes(&self.material.provider)
     }
 }
 
@@ -223,7 +223,7 @@ impl ClientCertVerifier for Verifier {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_chain::refuse_old_tls()
+        cert_chain::refuse_old_tls()
     }
 
     fn verify_tls13_signature(
@@ -232,10 +232,10 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_chain::check_signature(&self.material.provider, message, leaf, signature)
+        cert_chain::check_signature(&self.material.provider, message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        node_chain::schemes(&self.material.provider)
+        cert_chain::schemes(&self.material.provider)
     }
 }

@@ -14,13 +14,13 @@ pub mod sealed_keys;
 #[cfg(test)]
 mod tests;
 
-use crate::home::ca::{self, CaError};
-use crate::home::clock::wall_now;
-use crate::home::hygiene::{self, HygieneError};
-use crate::home::identity::{Identity, IdentityError};
-use crate::home::keys::{KeyError, Keys};
-use crate::home::secret::Secret;
-use crate::program::kept::{Kept, KeptError, Replayed};
+use crate::local::ca::{self, CaError};
+use crate::local::clock::wall_now;
+use crate::local::hardening::{self, HygieneError};
+use crate::local::identity::{Identity, IdentityError};
+use crate::local::keys::{KeyError, Keys};
+use crate::local::secret::Secret;
+use crate::program::offline_state::{KeptError, OfflineState, Replayed};
 use file::{BackupWriter, FileError, Manifest};
 use sealed_keys::SealedKeysError;
 use std::fs::File;
@@ -34,7 +34,7 @@ use tiebeamd_store::history::{HistoryError, verify_segments};
 /// How often a running node's folder is looked at, and how long after the last look: what was
 /// acknowledged when the command began is noted as committed within a few ticks.
 const LOOKS: u32 = 50;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What `backup` was asked for.
 #[derive(Clone, Debug)]
@@ -84,7 +84,7 @@ pub enum BackupError {
 
 /// What was made.
 #[derive(Debug)]
-pub struct Made {
+pub struct BackupReport {
     /// What it is of.
     pub manifest: Manifest,
     /// The backup's digest.
@@ -106,7 +106,7 @@ struct Gathered {
 ///
 /// # Errors
 /// See [`BackupError`]; then there is no file.
-pub fn backup(asked: &Backup) -> Result<Made, BackupError> {
+pub fn backup(asked: &Backup) -> Result<BackupReport, BackupError> {
     let data = &asked.data;
     let identity = Identity::read(data).map_err(BackupError::Identity)?;
     let passphrase = asked.passphrase_file.as_deref().map(sealed_keys::passphrase).transpose();
@@ -133,7 +133,7 @@ pub fn backup(asked: &Backup) -> Result<Made, BackupError> {
     }
     let manifest = manifest(&identity, &replayed, passphrase.is_some());
     let (manifest, digest, bytes) = writer.finish(manifest).map_err(BackupError::File)?;
-    Ok(Made { manifest, digest, bytes, left_out })
+    Ok(BackupReport { manifest, digest, bytes, left_out })
 }
 
 /// The keys, read after State: whatever sealed a secret in it is among them, also one that this
@@ -184,7 +184,7 @@ fn gather(data: &Path, own: u64) -> Result<Gathered, BackupError> {
             Err(error) if last_look => return Err(error),
             Err(_) => {}
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     unreachable!("the loop ends with the last look")
 }
@@ -192,7 +192,7 @@ fn gather(data: &Path, own: u64) -> Result<Gathered, BackupError> {
 /// Whether a daemon runs on the folder. The lock is not kept: a daemon that is started while a
 /// backup takes its time would give up.
 fn is_in_use(data: &Path) -> Result<bool, BackupError> {
-    match hygiene::take_folder(data) {
+    match hardening::take_folder(data) {
         Ok(_) => Ok(false),
         Err(HygieneError::InUse { .. }) => Ok(true),
         Err(error) => Err(BackupError::Folder(error)),
@@ -200,7 +200,7 @@ fn is_in_use(data: &Path) -> Result<bool, BackupError> {
 }
 
 fn look(data: &Path, own: u64) -> Result<(Gathered, u64), BackupError> {
-    let kept = Kept::read(data).map_err(BackupError::Kept)?;
+    let kept = OfflineState::read(data).map_err(BackupError::Kept)?;
     let replayed = kept.newest_committed(own).map_err(BackupError::Kept)?;
     let pieces = history(data, &replayed)?;
     let last = kept.last();

@@ -4,9 +4,9 @@
 //! backup has a salt and so a key of its own; that is why the nonce can be zero. The cost and the
 //! salt are authenticated with the rest. It does no I/O but for the passphrase's file.
 
-use crate::home::keys::cluster::random;
-use crate::home::keys::{ClusterKeys, KeyError};
-use crate::home::secret::Secret;
+use crate::local::keys::cluster::random;
+use crate::local::keys::{ClusterKeys, KeyError};
+use crate::local::secret::Secret;
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ring::aead;

@@ -13,16 +13,16 @@ use tiebeam_core::{Path as ConfigPath, State};
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually;
 use tiebeamd_store::durable::scratch::Folder;
-use tiebeamd_store::history::{HistoryThread, Start};
+use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
 /// A node whose records lie in a segment (3), and behind it in the log only (2).
 async fn busy_node() -> Folder {
     let folder = node().await;
     let data = folder.path();
-    let state = Kept::read(data).unwrap().everything().unwrap().state;
+    let state = OfflineState::read(data).unwrap().everything().unwrap().state;
     append(data, changes(&state, 100, 3), 7);
     take_snapshot(data);
-    let state = Kept::read(data).unwrap().everything().unwrap().state;
+    let state = OfflineState::read(data).unwrap().everything().unwrap().state;
     append(data, changes(&state, 103, 2), 7);
     std::fs::create_dir(data.join("blobs")).unwrap();
     let blob = "ab".repeat(32);
@@ -51,7 +51,7 @@ fn asked(from: &Path, data: &Path) -> Restore {
 
 fn state_of(data: &Path) -> State {
     let own = Identity::read(data).unwrap().raft_id();
-    Kept::read(data).unwrap().newest_committed(own).unwrap().state
+    OfflineState::read(data).unwrap().newest_committed(own).unwrap().state
 }
 
 /// The restored node's State and history, against the node that was backed up.
@@ -61,7 +61,7 @@ fn assert_restored(restored: &Restored, data: &Path, old: &State) {
     assert_eq!((state.revision, state.last_job, state.cluster.incarnation), (GAP, GAP, 2));
     assert_eq!((state.cluster.id.as_str(), state.members.len()), (old.cluster.id.as_str(), 1));
     assert_eq!(state.chain.index, old.chain.index + 2, "the record of it, and a full tree");
-    let history = HistoryThread::spawn(&Start::at(data, None)).unwrap();
+    let history = HistoryThread::spawn(&HistoryOptions::at(data, None)).unwrap();
     for nth in 1..=5_u64 {
         let record = history.history.job(&format!("12.{nth}")).unwrap().expect("an old job");
         assert_eq!(record.link.index, nth);
@@ -80,27 +80,27 @@ async fn what_is_backed_up_comes_back_on_another_node() {
     let old = state_of(folder.path());
     let words = passphrase(&place, "words", "correct horse battery");
     let (file, data) = (place.path().join("backup.tar"), place.path().join("data"));
-    let wish = Backup {
+    let request = Backup {
         data: folder.path().to_owned(),
         to: file.clone(),
         passphrase_file: Some(words.clone()),
     };
-    let made = backup(&wish).unwrap();
+    let made = backup(&request).unwrap();
     let names: Vec<&str> = made.manifest.parts.iter().map(|part| part.name.as_str()).collect();
     let blob = format!("blobs/{}", "ab".repeat(32));
     let segment = "history/00000000000000000001.seg";
     let expected = ["state", segment, "records.jsonl", &blob, "ca.crt", "keys.sealed"];
     assert_eq!(names, expected);
     assert_eq!((made.manifest.segments_to, made.manifest.chain_index), (3, 5));
-    assert!(matches!(backup(&wish), Err(BackupError::File(FileError::Exists(_)))));
-    let wish = asked(&file, &data);
-    assert!(matches!(restore(&wish), Err(RestoreError::NoPassphrase)));
+    assert!(matches!(backup(&request), Err(BackupError::File(FileError::Exists(_)))));
+    let request = asked(&file, &data);
+    assert!(matches!(restore(&request), Err(RestoreError::NoPassphrase)));
     let wrong = Some(passphrase(&place, "wrong", "wrong horse battery"));
-    let wrong = Restore { passphrase_file: wrong, ..wish.clone() };
+    let wrong = Restore { passphrase_file: wrong, ..request.clone() };
     assert!(matches!(restore(&wrong), Err(RestoreError::Open(_))));
     assert!(!data.exists(), "nothing was begun");
-    let wish = Restore { passphrase_file: Some(words), ..wish };
-    let restored = restore(&wish).unwrap();
+    let request = Restore { passphrase_file: Some(words), ..request };
+    let restored = restore(&request).unwrap();
     assert_restored(&restored, &data, &old);
     assert!(!restored.new_ca);
     let text = |data: &Path, name: &str| std::fs::read_to_string(data.join("keys").join(name));
@@ -109,31 +109,34 @@ async fn what_is_backed_up_comes_back_on_another_node() {
         assert_eq!(is_same, same, "{name}");
     }
     assert_eq!(std::fs::read_to_string(data.join(blob)).unwrap(), "output");
-    assert!(matches!(restore(&wish), Err(RestoreError::NotEmpty(_))), "never into a used folder");
+    assert!(
+        matches!(restore(&request), Err(RestoreError::NotEmpty(_))),
+        "never into a used folder"
+    );
 }
 
 #[tokio::test]
 async fn without_the_keys_sealed_secrets_are_taken_out() {
     let (folder, place) = (node().await, Folder::new());
     let data = folder.path();
-    let mut state = Kept::read(data).unwrap().everything().unwrap().state;
+    let mut state = OfflineState::read(data).unwrap().everything().unwrap().state;
     let at = ConfigPath::parse("app/password").unwrap();
     state.config = state.config.set(&at, &sealed("sealed1.1.x", "sha256:aa"), 1).unwrap();
     std::fs::remove_dir_all(data.join("snapshots")).unwrap();
     let meta = tiebeam_replica::recovery::first_snapshot(11 << 16 | 1);
     let body = tiebeam_core::snapshot::encode(&state);
-    let disk = crate::home::disk::DataDisk::new(data);
+    let disk = crate::local::disk::DataDisk::new(data);
     tiebeam_replica::snapshot::save(disk, "snapshots", meta, &body).unwrap();
     append(data, changes(&state, 100, 5), 2);
     let old = state_of(data);
     let file = place.path().join("backup.tar");
-    let wish = Backup { data: data.to_owned(), to: file.clone(), passphrase_file: None };
-    let made = backup(&wish).unwrap();
+    let request = Backup { data: data.to_owned(), to: file.clone(), passphrase_file: None };
+    let made = backup(&request).unwrap();
     assert!(!made.manifest.keys);
     let to = place.path().join("data");
-    let wish = asked(&file, &to);
-    assert!(matches!(restore(&wish), Err(RestoreError::NoKeys)));
-    let restored = restore(&Restore { without_secrets: true, ..wish }).unwrap();
+    let request = asked(&file, &to);
+    assert!(matches!(restore(&request), Err(RestoreError::NoKeys)));
+    let restored = restore(&Restore { without_secrets: true, ..request }).unwrap();
     assert!(restored.new_ca && restored.state.config.get(&at).is_none());
     assert_eq!(
         restored.state.config.value(&ConfigPath::parse("app/n103").unwrap()),
@@ -146,15 +149,16 @@ async fn without_the_keys_sealed_secrets_are_taken_out() {
 async fn a_backup_that_is_not_whole_is_refused_before_anything_is_written() {
     let (folder, place) = (busy_node().await, Folder::new());
     let file = place.path().join("backup.tar");
-    let wish = Backup { data: folder.path().to_owned(), to: file.clone(), passphrase_file: None };
-    backup(&wish).unwrap();
+    let request =
+        Backup { data: folder.path().to_owned(), to: file.clone(), passphrase_file: None };
+    backup(&request).unwrap();
     let bytes = std::fs::read(&file).unwrap();
     let data = place.path().join("data");
-    let wish = Restore { without_secrets: true, ..asked(&file, &data) };
+    let request = Restore { without_secrets: true, ..asked(&file, &data) };
     // Cut anywhere, or one bit turned anywhere but in the padding.
     for cut in [0, 100, 600, bytes.len() / 2, bytes.len() - 2_000] {
         std::fs::write(&file, &bytes[..cut]).unwrap();
-        assert!(matches!(restore(&wish), Err(RestoreError::File(_))), "cut at {cut}");
+        assert!(matches!(restore(&request), Err(RestoreError::File(_))), "cut at {cut}");
     }
     let inside = ["tiebeam state", "config_set", "BEGIN CERTIFICATE", "\"sha256\"", "records.j"];
     for word in inside {
@@ -162,11 +166,11 @@ async fn a_backup_that_is_not_whole_is_refused_before_anything_is_written() {
         let mut turned = bytes.clone();
         turned[found.expect("it is in there")] ^= 1;
         std::fs::write(&file, &turned).unwrap();
-        assert!(restore(&wish).is_err(), "{word}");
+        assert!(restore(&request).is_err(), "{word}");
         assert!(!data.exists(), "{word}");
     }
     std::fs::write(&file, &bytes).unwrap();
-    restore(&wish).unwrap();
+    restore(&request).unwrap();
 }
 
 #[test]
@@ -186,8 +190,8 @@ async fn a_node_with_a_gap_in_its_history_is_not_backed_up() {
     let segments = folder.path().join("history");
     std::fs::remove_file(segments.join("00000000000000000001.seg")).unwrap();
     let to = folder.path().join("backup.tar");
-    let wish = Backup { data: folder.path().to_owned(), to: to.clone(), passphrase_file: None };
-    let refused = backup(&wish);
+    let request = Backup { data: folder.path().to_owned(), to: to.clone(), passphrase_file: None };
+    let refused = backup(&request);
     assert!(matches!(refused, Err(BackupError::NotWhole(_))), "{refused:?}");
     assert!(!to.exists());
 }
@@ -200,16 +204,16 @@ async fn a_backup_that_takes_its_time_keeps_no_daemon_from_starting() {
     let slow = data.join("blobs").join("cd".repeat(32));
     nix::unistd::mkfifo(&slow, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let to = place.path().join("backup.tar");
-    let wish = Backup { data: data.clone(), to, passphrase_file: None };
+    let request = Backup { data: data.clone(), to, passphrase_file: None };
     let making =
-        std::thread::spawn(move || backup(&wish).map(drop).map_err(|error| error.to_string()));
+        std::thread::spawn(move || backup(&request).map(drop).map_err(|error| error.to_string()));
     let at_once = nix::fcntl::OFlag::O_NONBLOCK.bits();
     let output = eventually("the backup opens the output", || {
         let output = OpenOptions::new().write(true).custom_flags(at_once).open(&slow).ok();
         assert!(output.is_some() || !making.is_finished(), "it does not get to the outputs");
         output
     });
-    drop(hygiene::take_folder(&data).unwrap());
+    drop(hardening::take_folder(&data).unwrap());
     drop(output);
     making.join().unwrap().unwrap();
 }

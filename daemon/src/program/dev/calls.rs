@@ -1,6 +1,6 @@
 //! The jobs that `dev` runs as `admin` to set its cluster up.
 
-use crate::home::secret::Secret;
+use crate::local::secret::Secret;
 use crate::program::join::dial::{self, DialError, Post, Reply};
 use crate::service::joining::token::Pin;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -57,7 +57,7 @@ impl Calls {
             std::fs::read_to_string(path).map_err(|error| CallError::Read(path.to_owned(), error))
         };
         let authority = || CallError::Authority(ca.to_owned());
-        let summaries = crate::home::certificate::summaries_from_pem(&read(ca)?);
+        let summaries = crate::local::certificate::summaries_from_pem(&read(ca)?);
         let summaries = summaries.map_err(|_| authority())?;
         let pin = summaries.first().and_then(|one| Pin::of_fingerprint(&one.fingerprint));
         let password = Secret::new(read(file)?);

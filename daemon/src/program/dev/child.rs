@@ -1,6 +1,6 @@
 //! The nodes of `dev` as processes: started, watched, stopped by process id.
 
-use super::{DevError, LOOK_EVERY, io};
+use super::{DevError, POLL_INTERVAL, io};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeSet;
@@ -163,7 +163,7 @@ impl Running {
             .arg("run")
             .arg("--data")
             .arg(&data)
-            .env(crate::home::settings::load::DEV, "1")
+            .env(crate::local::settings::load::DEV, "1")
             .envs(console.map(|folder| (tiebeamd_front::console::FOLDER_VARIABLE, folder)))
             .stdin(Stdio::null())
             .stdout(file)
@@ -187,7 +187,7 @@ impl Running {
                 return Ok(());
             }
             // First: the Ctrl-C of a terminal ends the node, too, and that is no fault of it.
-            signals.pause(LOOK_EVERY)?;
+            signals.pause(POLL_INTERVAL)?;
             if self.has_ended()?.is_some() {
                 break;
             }
@@ -247,7 +247,7 @@ pub fn stop_all(nodes: &mut [Running]) {
     let until = Instant::now() + STOP_WAIT;
     for node in nodes {
         while Instant::now() < until && !matches!(node.child.try_wait(), Ok(Some(_))) {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         // For one that has ended both do nothing.
         let _ = node.child.kill();

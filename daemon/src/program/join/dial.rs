@@ -4,8 +4,8 @@
 //! signed by it; its name does not count, because every member of the cluster may answer. Nothing
 //! is sent before that is so. `enter` joins over it, `dev` runs its jobs.
 
-use crate::home::certificate::{Summary, provider};
-use crate::home::node_chain;
+use crate::local::cert_chain;
+use crate::local::certificate::{Summary, provider};
 use crate::service::joining::token::Pin;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
@@ -123,7 +123,7 @@ async fn connect(
     pin: &Pin,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, DialError> {
     let wrong = || DialError::Address(address.to_owned());
-    let (host, port) = crate::home::settings::host_and_port(address).ok_or_else(wrong)?;
+    let (host, port) = crate::local::settings::host_and_port(address).ok_or_else(wrong)?;
     let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
     let tcp = TcpStream::connect((host, port)).await;
     let tcp = tcp.map_err(|error| DialError::Connect(address.to_owned(), error))?;
@@ -165,7 +165,7 @@ impl ServerCertVerifier for Pinned {
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         let summary = Summary::of(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        node_chain::check_chain(leaf, &summary, &roots, &provider())?;
+        cert_chain::check_chain(leaf, &summary, &roots, &provider())?;
         let is_node = summary.sans.iter().any(|name| {
             name.strip_prefix("URI:tiebeam://").is_some_and(|rest| rest.contains("/node/"))
         });
@@ -181,7 +181,7 @@ impl ServerCertVerifier for Pinned {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_chain::refuse_old_tls()
+        cert_chain::refuse_old_tls()
     }
 
     fn verify_tls13_signature(
@@ -190,20 +190,20 @@ impl ServerCertVerifier for Pinned {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_chain::check_signature(&provider(), message, leaf, signature)
+        cert_chain::check_signature(&provider(), message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        node_chain::schemes(&provider())
+        cert_chain::schemes(&provider())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::home::ca;
-    use crate::home::ca::tests::{CLUSTER, NOW, Pki};
-    use crate::home::certificate::chain_from_pem;
+    use crate::local::ca;
+    use crate::local::ca::tests::{CLUSTER, NOW, Pki};
+    use crate::local::certificate::chain_from_pem;
 
     fn checked(pin: &Pin, chain: &[CertificateDer<'static>]) -> bool {
         let name = ServerName::try_from("127.0.0.99").expect("a name");

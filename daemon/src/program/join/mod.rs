@@ -5,4 +5,4 @@
 //! whose fingerprint the token carries.
 
 pub mod dial;
-pub mod enter;
+pub mod enroll;

@@ -1,8 +1,8 @@
 //! Data folders for the tests of the offline commands, made without a daemon.
 
-use crate::home::disk::{DataDisk, SystemRng};
+use crate::local::disk::{DataDisk, SystemRng};
 use crate::program::init::{Init, init};
-use crate::program::kept::Kept;
+use crate::program::offline_state::OfflineState;
 use serde_json::json;
 use std::path::Path;
 use tiebeam_core::proposal::{Body, Committed, Header, Plan, Proposal, RunOnce, Submission, Write};
@@ -14,9 +14,9 @@ use tiebeam_replica::log::LogSettings;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::recovery::{self, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
-use tiebeam_replica::{Entry, EntryKind, Group, HardState, Mark};
+use tiebeam_replica::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
 use tiebeamd_store::durable::scratch::Folder;
-use tiebeamd_store::history::{HistoryThread, Start};
+use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
 /// Node 11, alone in cluster `prod`, as `init` makes it.
 pub(crate) async fn node() -> Folder {
@@ -67,27 +67,27 @@ pub(crate) fn append(data: &Path, payloads: Vec<Vec<u8>>, commit: u64) {
         kind: EntryKind::Normal,
         payload: payload.into(),
     });
-    let group = Group {
+    let group = WriteBatch {
         hard_state: Some(HardState { term: 3, vote: 0, commit }),
         entries: entries.collect(),
         must_sync: true,
-        ..Group::default()
+        ..WriteBatch::default()
     };
     log.append(&group).unwrap();
 }
 
 /// What a daemon does now and then: the history up to here, then a snapshot.
 pub(crate) fn take_snapshot(data: &Path) {
-    let replayed = Kept::read(data).unwrap().everything().unwrap();
+    let replayed = OfflineState::read(data).unwrap().everything().unwrap();
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
-    let history = HistoryThread::spawn(&Start::at(data, Some(from))).unwrap();
+    let history = HistoryThread::spawn(&HistoryOptions::at(data, Some(from))).unwrap();
     for record in &replayed.records {
         history.handle.archive(record.clone()).unwrap();
     }
     history.stop().unwrap();
     let state = &replayed.state;
     let membership = Membership::of_voters(state.voters().map(|(_, member)| member.raft_id));
-    let mark = Mark { index: state.applied, term: state.term };
+    let mark = LogPosition { index: state.applied, term: state.term };
     let body = tiebeam_core::snapshot::encode(state);
     let meta = SnapshotMeta { mark, membership };
     snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body).unwrap();

@@ -17,14 +17,14 @@ pub mod skip;
 #[cfg(test)]
 mod tests;
 
-use crate::home::ca::{self, Authority, CaError};
-use crate::home::clock::wall_now;
-use crate::home::disk::{DataDisk, SystemRng};
-use crate::home::hygiene::{self, HygieneError};
-use crate::home::identity::{self, Identity, IdentityError};
-use crate::home::keys::{KeyError, Keys};
-use crate::home::settings::{Settings, SettingsError};
-use crate::program::kept::{Kept, KeptError, Replayed};
+use crate::local::ca::{self, Authority, CaError};
+use crate::local::clock::wall_now;
+use crate::local::disk::{DataDisk, SystemRng};
+use crate::local::hardening::{self, HygieneError};
+use crate::local::identity::{self, Identity, IdentityError};
+use crate::local::keys::{KeyError, Keys};
+use crate::local::settings::{Settings, SettingsError};
+use crate::program::offline_state::{KeptError, OfflineState, Replayed};
 use confirm::{ConfirmError, confirm, os_user};
 use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
@@ -33,13 +33,15 @@ use tiebeam_core::apply::incarnate::{Cause, Incarnation};
 use tiebeam_core::member::RaftId;
 use tiebeam_core::tree::TreeError;
 use tiebeam_proto::chain::{self, Hash, Head};
-use tiebeam_replica::Mark;
+use tiebeam_replica::LogPosition;
 use tiebeam_replica::log::LogSettings;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::recovery::{self, RecoveryError, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
 use tiebeamd_store::durable::{self, DurableError};
-use tiebeamd_store::history::{History, HistoryError, HistoryThread, Start, verify_segments};
+use tiebeamd_store::history::{
+    History, HistoryError, HistoryOptions, HistoryThread, verify_segments,
+};
 
 /// What `recover --only-voter` was asked for.
 #[derive(Clone, Debug)]
@@ -152,20 +154,20 @@ pub fn only_voter(asked: &OnlyVoter) -> Result<Outcome, RecoverError> {
 fn carry_out(asked: &OnlyVoter, pass: Pass<'_>) -> Result<Outcome, RecoverError> {
     let data = &asked.data;
     let identity = Identity::read_unfinished(data).map_err(RecoverError::Identity)?;
-    let _lock = hygiene::take_folder(data).map_err(RecoverError::Folder)?;
+    let _lock = hardening::take_folder(data).map_err(RecoverError::Folder)?;
     let resumed = data.join(identity::UNFINISHED).exists();
-    let kept = Kept::read(data).map_err(RecoverError::Kept)?;
+    let kept = OfflineState::read(data).map_err(RecoverError::Kept)?;
     // What the others may have decided does not count here, as long as nobody knows of it.
     let sure = kept.newest_committed(identity.raft_id()).map_err(RecoverError::Kept)?.state;
-    let seat = sure.members.get(&identity.node_id).ok_or(RecoverError::NoMember)?;
-    let next = u32::from(RaftId(seat.raft_id).incarnation());
+    let role = sure.members.get(&identity.node_id).ok_or(RecoverError::NoMember)?;
+    let next = u32::from(RaftId(role.raft_id).incarnation());
     let alone = sure.voters().all(|(node, _)| node == identity.node_id);
-    match (alone && seat.voter, resumed) {
+    match (alone && role.voter, resumed) {
         (true, true) if next >= identity.incarnation => {
             return finish(data, Identity { incarnation: next, ..identity }, sure, pass);
         }
         (true, _) => return Err(RecoverError::OnlyVoter),
-        (false, _) if seat.raft_id != identity.raft_id() => return Err(RecoverError::NoMember),
+        (false, _) if role.raft_id != identity.raft_id() => return Err(RecoverError::NoMember),
         (false, _) => {}
     }
     let replayed = kept.everything().map_err(RecoverError::Kept)?;
@@ -234,7 +236,7 @@ fn check_history(data: &Path, replayed: &Replayed, resumed: bool) -> Result<(), 
 
 /// The newest record of a history, which is opened for it as by a start.
 fn newest_record(data: &Path) -> Result<u64, HistoryError> {
-    let thread = HistoryThread::spawn(&Start::at(data, None))?;
+    let thread = HistoryThread::spawn(&HistoryOptions::at(data, None))?;
     let newest = thread.opened.last;
     thread.stop().map(|()| newest)
 }
@@ -251,7 +253,7 @@ fn check_authority(data: &Path, keys: &Keys, new_ca: bool) -> Result<(), Recover
 }
 
 /// What the operator is told before the name is asked for.
-fn explain(identity: &Identity, kept: &Kept, replayed: &Replayed) -> String {
+fn explain(identity: &Identity, kept: &OfflineState, replayed: &Replayed) -> String {
     let state = &replayed.state;
     let others: Vec<String> = state
         .members
@@ -318,7 +320,7 @@ fn write_history(
 ) -> Result<State, RecoverError> {
     let failed = RecoverError::History;
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
-    let thread = HistoryThread::spawn(&Start::at(data, Some(from))).map_err(failed)?;
+    let thread = HistoryThread::spawn(&HistoryOptions::at(data, Some(from))).map_err(failed)?;
     let written = (|| {
         for record in &replayed.records {
             thread.handle.archive(record.clone()).map_err(failed)?;
@@ -379,7 +381,7 @@ fn renew_keys(
 pub(crate) fn write_certificates(
     data: &Path,
     keys: &Keys,
-    ca_key: &crate::home::secret::Secret<String>,
+    ca_key: &crate::local::secret::Secret<String>,
     (identity, settings): (&Identity, &Settings),
     new_ca: bool,
 ) -> Result<(), CaError> {
@@ -402,7 +404,7 @@ fn write_state(
     state: &State,
     pass: Pass<'_>,
 ) -> Result<(), RecoverError> {
-    let mark = Mark { index: state.applied, term: state.term };
+    let mark = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { mark, membership: Membership::of_voters([identity.raft_id()]) };
     let body = tiebeam_core::snapshot::encode(state);
     snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body)

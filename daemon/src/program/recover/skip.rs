@@ -7,10 +7,10 @@
 
 use super::confirm::{ConfirmError, confirm};
 use super::newest_record;
-use crate::home::disk::{DataDisk, SystemRng};
-use crate::home::hygiene::{self, HygieneError};
-use crate::home::identity::{Identity, IdentityError};
-use crate::program::kept::{Kept, KeptError};
+use crate::local::disk::{DataDisk, SystemRng};
+use crate::local::hardening::{self, HygieneError};
+use crate::local::identity::{Identity, IdentityError};
+use crate::program::offline_state::{KeptError, OfflineState};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::path::{Path, PathBuf};
 use tiebeam_core::proposal::{Body, DecodeError, Proposal};
@@ -109,8 +109,8 @@ pub enum Skipped {
 pub fn skip_entry(asked: &SkipEntry) -> Result<Skipped, SkipError> {
     let (data, index) = (&asked.data, asked.index);
     let identity = Identity::read(data).map_err(SkipError::Identity)?;
-    let _lock = hygiene::take_folder(data).map_err(SkipError::Folder)?;
-    let kept = Kept::read(data).map_err(SkipError::Kept)?;
+    let _lock = hardening::take_folder(data).map_err(SkipError::Folder)?;
+    let kept = OfflineState::read(data).map_err(SkipError::Kept)?;
     let snapshot = kept.newest_snapshot();
     if index <= snapshot {
         return Err(SkipError::Applied { index, snapshot });
@@ -153,7 +153,7 @@ pub fn skip_entry(asked: &SkipEntry) -> Result<Skipped, SkipError> {
 
 /// Whether the history has records that the entries before this one do not lead to. Then others
 /// would take their places, and the node would never start again.
-fn was_applied(data: &Path, kept: &Kept, index: u64, own: u64) -> bool {
+fn was_applied(data: &Path, kept: &OfflineState, index: u64, own: u64) -> bool {
     let before = kept.committed_at(index - 1, own).map(|replayed| replayed.head().index);
     before.is_ok_and(|before| newest_record(data).is_ok_and(|newest| newest > before))
 }
@@ -209,7 +209,7 @@ mod tests {
     async fn a_log_that_was_not_exchanged_leaves_nothing_under_the_name_of_the_old_one() {
         let folder = node().await;
         let data = folder.path();
-        let content = Kept::read(data).unwrap().log().clone();
+        let content = OfflineState::read(data).unwrap().log().clone();
         std::fs::rename(data.join(LOG_FOLDER), data.join("elsewhere")).unwrap();
         let refused = replace_log(data, "log-before-skip-2", &content);
         assert!(matches!(refused, Err(SkipError::Exchange(_))), "{refused:?}");

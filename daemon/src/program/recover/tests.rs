@@ -3,8 +3,8 @@
 use super::fixture::{append, changes, node, proposal};
 use super::skip::{SkipEntry, SkipError, Skipped, skip_entry};
 use super::*;
-use crate::home::keys::ClusterKeys;
-use crate::program::kept::Kept;
+use crate::local::keys::ClusterKeys;
+use crate::program::offline_state::OfflineState;
 use serde_json::Value;
 use tiebeam_core::apply::incarnate::GAP;
 use tiebeam_core::state::{Chain, Member, SharedKey};
@@ -25,7 +25,7 @@ async fn of_three() -> Folder {
 async fn of_three_with(change: impl FnOnce(&mut State)) -> Folder {
     let folder = node().await;
     let data = folder.path().to_owned();
-    let mut state = Kept::read(&data).unwrap().everything().unwrap().state;
+    let mut state = OfflineState::read(&data).unwrap().everything().unwrap().state;
     for node in [12_u32, 13] {
         let raft_id = u64::from(node) << 16 | 1;
         let key_hash = format!("sha256:{node}");
@@ -58,7 +58,7 @@ fn assert_recovered(folder: &Folder, steps: &str) {
     let data = folder.path();
     let identity = Identity::read(data).unwrap();
     assert_eq!((identity.incarnation, identity.node_id), (2, 11), "{steps}");
-    let kept = Kept::read(data).unwrap();
+    let kept = OfflineState::read(data).unwrap();
     let state = kept.newest_committed(identity.raft_id()).unwrap().state;
     assert_eq!(state.applied, GAP, "{steps}");
     assert_eq!(state.members.keys().copied().collect::<Vec<_>>(), [11]);
@@ -72,7 +72,7 @@ fn assert_recovered(folder: &Folder, steps: &str) {
     assert_eq!((report.problem_count, &report.gaps), (0, &Vec::new()), "{steps}: {report:?}");
     assert_eq!(report.head, chain::to_text(&state.chain.head), "{steps}");
     let certificate = ca::read_certificate(data, ca::NODE_CERTIFICATE).unwrap();
-    let summary = crate::home::certificate::summaries_from_pem(&certificate).unwrap().remove(0);
+    let summary = crate::local::certificate::summaries_from_pem(&certificate).unwrap().remove(0);
     assert!(summary.sans.iter().any(|san| san.ends_with("/node/11/2")), "{:?}", summary.sans);
     assert!(Keys::load(data).unwrap().cluster.newest() > 1, "the others have the old key");
     assert!(matches!(only_voter(&asked(folder)), Err(RecoverError::OnlyVoter)));
@@ -87,7 +87,7 @@ async fn the_last_of_three_goes_on_alone_with_all_that_its_log_holds() {
     let outcome = only_voter(&asked(&folder)).unwrap();
     assert_eq!(outcome.identity.incarnation, 2);
     assert_recovered(&folder, "at once");
-    let history = HistoryThread::spawn(&Start::at(folder.path(), None)).unwrap();
+    let history = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
     let record = history.history.job(&format!("11.{GAP}")).unwrap().expect("the record of it");
     let record: Value = serde_json::from_slice(&record.canonical).unwrap();
     let parameters = &record["parameters"];
@@ -159,10 +159,10 @@ async fn a_key_that_was_not_taken_up_still_opens_what_it_sealed() {
 fn a_gap_is_left_behind_although_a_pruned_record_follows_it() {
     let (folder, records) = (Folder::new(), Maker::new().jobs(30));
     let hash = |index: usize| chain::from_text(&records[index - 1].link.this).unwrap();
-    let first = HistoryThread::spawn(&Start::at(folder.path(), None)).unwrap();
+    let first = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
     records[..10].iter().for_each(|record| first.handle.archive(record.clone()).unwrap());
     first.stop().unwrap();
-    let behind = Start::behind(folder.path(), Head { index: 21, hash: hash(21) });
+    let behind = HistoryOptions::behind(folder.path(), Head { index: 21, hash: hash(21) });
     let thread = HistoryThread::spawn(&behind).unwrap();
     records[21..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     // Record 22 is that of a read.
@@ -178,7 +178,7 @@ fn a_gap_is_left_behind_although_a_pruned_record_follows_it() {
 #[tokio::test]
 async fn a_history_that_cannot_be_opened_is_found_before_anything_is_begun() {
     let folder = of_three().await;
-    let history = HistoryThread::spawn(&Start::at(folder.path(), None)).unwrap();
+    let history = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
     history.handle.archive(Maker::new().job()).unwrap();
     history.stop().unwrap();
     let segment = folder.path().join("history/00000000000000000001.seg");
@@ -195,16 +195,16 @@ async fn a_history_that_cannot_be_opened_is_found_before_anything_is_begun() {
 async fn an_entry_that_was_applied_is_not_passed_over() {
     let folder = node().await;
     let data = folder.path().to_owned();
-    let state = Kept::read(&data).unwrap().everything().unwrap().state;
+    let state = OfflineState::read(&data).unwrap().everything().unwrap().state;
     append(&data, changes(&state, 100, 2), 5);
-    let history = HistoryThread::spawn(&Start::at(&data, None)).unwrap();
-    for record in Kept::read(&data).unwrap().everything().unwrap().records {
+    let history = HistoryThread::spawn(&HistoryOptions::at(&data, None)).unwrap();
+    for record in OfflineState::read(&data).unwrap().everything().unwrap().records {
         history.handle.archive(record).unwrap();
     }
     history.stop().unwrap();
     for index in [2, 4] {
-        let wish = SkipEntry { data: data.clone(), index, cluster: Some("prod".to_owned()) };
-        let refused = skip_entry(&wish);
+        let request = SkipEntry { data: data.clone(), index, cluster: Some("prod".to_owned()) };
+        let refused = skip_entry(&request);
         assert!(matches!(refused, Err(SkipError::Done(_))), "{refused:?}");
     }
 }
@@ -218,14 +218,17 @@ async fn an_entry_that_nobody_can_apply_is_passed_over_with_a_record() {
         let asked = SkipEntry { data: data.clone(), index, cluster: Some("prod".to_owned()) };
         skip_entry(&asked)
     };
-    assert!(matches!(Kept::read(&data).unwrap().everything(), Err(KeptError::Entry { .. })));
+    assert!(matches!(
+        OfflineState::read(&data).unwrap().everything(),
+        Err(KeptError::Entry { .. })
+    ));
     assert!(matches!(ask(1), Err(SkipError::Applied { snapshot: 1, .. })));
     assert!(matches!(ask(50), Err(SkipError::NoEntry { last, .. }) if last == LAST + 2));
     let Skipped::Now { digest, kept } = ask(LAST + 1).unwrap() else { panic!("skipped before") };
     assert!(data.join(kept).is_dir(), "the old log is kept");
     assert_eq!(ask(LAST + 1).unwrap(), Skipped::Before { digest: digest.clone() });
     ask(LAST + 2).unwrap();
-    let replayed = Kept::read(&data).unwrap().everything().unwrap();
+    let replayed = OfflineState::read(&data).unwrap().everything().unwrap();
     assert_eq!(replayed.state.applied, LAST + 2);
     let records: Vec<Value> = replayed
         .records

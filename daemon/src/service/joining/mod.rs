@@ -3,7 +3,7 @@
 //! `token` reads the text of a token, `desk` answers the node that has one. The node's key is made
 //! on the node and never leaves it.
 
-pub mod desk;
+pub mod handler;
 pub mod token;
 
 use serde::{Deserialize, Serialize};

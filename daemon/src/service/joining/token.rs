@@ -4,7 +4,7 @@
 //! that knows nothing yet knows whom to trust. The master makes these texts in the job
 //! `node_token`; here they are read.
 
-use crate::home::secret::Secret;
+use crate::local::secret::Secret;
 use subtle::ConstantTimeEq;
 use tiebeam_proto::canonical::hex;
 
@@ -64,7 +64,7 @@ impl Token {
 
     /// Whether it has this hash; compared in constant time.
     pub fn has_hash(&self, hash: &str) -> bool {
-        let own = crate::home::keys::one_time_hash(self.secret.expose());
+        let own = crate::local::keys::one_time_hash(self.secret.expose());
         own.as_bytes().ct_eq(hash.as_bytes()).into()
     }
 }
@@ -79,8 +79,8 @@ mod tests {
     fn a_token_is_read_and_compared() {
         let token = Token::read(&format!(" tbj1.0a1b.S-_9.{FINGERPRINT}\n")).expect("a token");
         assert_eq!((token.id.as_str(), token.secret.expose().as_str()), ("0a1b", "S-_9"));
-        assert!(token.has_hash(&crate::home::keys::one_time_hash("S-_9")));
-        assert!(!token.has_hash(&crate::home::keys::one_time_hash("S-_8")) && !token.has_hash(""));
+        assert!(token.has_hash(&crate::local::keys::one_time_hash("S-_9")));
+        assert!(!token.has_hash(&crate::local::keys::one_time_hash("S-_8")) && !token.has_hash(""));
         for bad in [
             "",
             "tbj1",

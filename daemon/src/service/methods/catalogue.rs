@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use crate::pipeline::submit::find_job;
 use serde_json::{Value, json};
 use tiebeam_proto::RpcError;
-use tiebeamd_front::seam::MethodClass;
+use tiebeamd_front::service::MethodClass;
 
 pub(super) const JOB_LIST: Method = Method {
     name: "job_list",
@@ -39,7 +39,7 @@ pub(super) const JOB_DESC: Method = Method {
 };
 
 fn job_list(engine: &Engine) -> Value {
-    let listed = tiebeam_jobs::listed(engine.board.state().feature_level);
+    let listed = tiebeam_jobs::listed(engine.applied.state().feature_level);
     json!(listed.map(|job| job.declaration.name).collect::<Vec<_>>())
 }
 

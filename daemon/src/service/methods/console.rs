@@ -3,14 +3,14 @@
 
 use super::arguments::Arguments;
 use super::{Method, Right};
+use crate::background::certificates::serving;
 use crate::engine::Engine;
-use crate::engine::codes::Grant;
-use crate::upkeep::certificates::serving;
+use crate::engine::login_codes::Grant;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_proto::yaml::{self, YamlError};
 use tiebeam_proto::{ErrorCode, RpcError};
-use tiebeamd_front::seam::{Call, MethodClass, Via};
+use tiebeamd_front::service::{AuthMethod, Call, MethodClass};
 
 pub(super) const CONSOLE_CODE: Method = Method {
     name: "console_code",
@@ -65,7 +65,7 @@ fn console_code(engine: &Engine, call: Call, a: &Arguments) -> Result<Value, Rpc
         Some((a.text(0)?.to_owned(), a.text(1)?.to_owned()))
     };
     let is_local_root =
-        call.caller.as_ref().is_some_and(|one| matches!(one.via, Via::Unix { uid: 0, .. }));
+        call.caller.as_ref().is_some_and(|one| matches!(one.via, AuthMethod::Unix { uid: 0, .. }));
     if !settings.console.enabled || is_local_root && !settings.unix_socket.remote_root {
         let why = "console.enabled is false on this node, or for root unix_socket.remote_root";
         return Err(RpcError::new(ErrorCode::Forbidden, why));

@@ -7,17 +7,17 @@ use super::{Method, Right, until_revoked, user_of};
 use crate::engine::Engine;
 use crate::engine::subscriptions::Filter;
 use crate::engine::subscriptions::POLL_S;
-use crate::engine::subscriptions::Place;
+use crate::engine::subscriptions::SubscriberCursor;
 use crate::engine::subscriptions::cursor_text;
-use crate::state::progress::Word;
+use crate::state::progress::ProgressUpdate;
 use futures_util::stream;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::effect::{Event, What};
+use tiebeam_core::effect::{Event, EventBody};
 use tiebeam_proto::RpcError;
-use tiebeamd_front::seam::{Call, Events, MethodClass};
+use tiebeamd_front::service::{Call, Events, MethodClass};
 use tokio::sync::watch;
 
 pub(super) const SUBSCRIBE: Method = Method {
@@ -54,14 +54,19 @@ pub(super) const EVENTS: Method = Method {
 /// Events of one answer or one pull.
 const PAGE: usize = 256;
 /// Where a new subscription begins: at the filter's cursor, or now.
-fn first_place(engine: &Engine, filter: &Filter) -> Place {
-    let cursor = filter.since.unwrap_or_else(|| engine.board.newest_event());
-    Place { cursor, words: engine.metrics.progress.count() }
+fn first_place(engine: &Engine, filter: &Filter) -> SubscriberCursor {
+    let cursor = filter.since.unwrap_or_else(|| engine.applied.newest_event());
+    SubscriberCursor { cursor, words: engine.metrics.progress.count() }
 }
 
 /// What one look at the retained events gives: what to deliver, and where to go on.
-fn page(engine: &Engine, user: &str, filter: &Filter, at: Place) -> (Vec<Value>, Place) {
-    let page = engine.board.events_after(at.cursor, PAGE);
+fn page(
+    engine: &Engine,
+    user: &str,
+    filter: &Filter,
+    at: SubscriberCursor,
+) -> (Vec<Value>, SubscriberCursor) {
+    let page = engine.applied.events_after(at.cursor, PAGE);
     let viewer = engine.viewer(user);
     let mut out = Vec::new();
     if let Some((from, to)) = page.gap {
@@ -71,23 +76,28 @@ fn page(engine: &Engine, user: &str, filter: &Filter, at: Place) -> (Vec<Value>,
     let cursor = page.events.last().map_or(here, |event| event.cursor);
     // Who is in the cluster is no secret: node_list is for everyone.
     let open = |event: &Event| {
-        matches!(event.what, What::Node { .. } | What::Cluster { .. } | What::Master { .. })
+        matches!(
+            event.what,
+            EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. }
+        )
     };
     let may_see = |event: &Event| viewer.sees(event.user(), event.job()) || open(event);
     let seen = |event: &&Event| may_see(event) && filter.wants(user, event);
     out.extend(page.events.iter().filter(seen).map(Event::to_json));
     let (words, heard) = engine.metrics.progress.after(at.words);
-    let seen = |word: &&Word| viewer.sees(&word.user, &word.job) && filter.wants_word(user, word);
-    out.extend(words.iter().filter(seen).map(Word::to_json));
+    let seen = |word: &&ProgressUpdate| {
+        viewer.sees(&word.user, &word.job) && filter.wants_word(user, word)
+    };
+    out.extend(words.iter().filter(seen).map(ProgressUpdate::to_json));
     out.retain_mut(|event| {
         let Some(job) = event["job"].as_str().filter(|_| filter.parts).map(str::to_owned) else {
             return true;
         };
-        let wholes = super::parts::wholes(engine, &job);
+        let wholes = super::child_jobs::wholes(engine, &job);
         wholes.first().into_iter().for_each(|whole| event["whole"] = json!(whole));
         filter.names_any(&[job]) || filter.names_any(&wholes)
     });
-    (out, Place { cursor, words: heard })
+    (out, SubscriberCursor { cursor, words: heard })
 }
 
 /// Both kinds of news, from when it was made on.
@@ -99,7 +109,7 @@ struct News {
 impl News {
     fn from_now(engine: &Engine) -> News {
         let words = engine.metrics.progress.follow();
-        News { events: engine.board.follow_events(), words }
+        News { events: engine.applied.follow_events(), words }
     }
 
     /// Resolves when there is something; `None` if there will be nothing any more.
@@ -121,7 +131,7 @@ fn follow(engine: Arc<Engine>, user: String, filter: Filter) -> Events {
             if let Some(event) = ready.pop_front() {
                 return Some((event, (engine, user, filter, at, ready)));
             }
-            if !engine.board.state().is_enabled(&user) {
+            if !engine.applied.state().is_enabled(&user) {
                 return None;
             }
             let (events, next) = page(&engine, &user, &filter, at);

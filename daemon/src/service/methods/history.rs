@@ -2,7 +2,7 @@
 //! come before the first page. `{stage: executed}`, say, lists what runs and nothing else.
 
 use super::arguments::Arguments;
-use super::parts::note_whole;
+use super::child_jobs::add_parent;
 use super::{Method, Right, user_of};
 use crate::engine::Engine;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
 use tiebeam_proto::{canonical, report};
-use tiebeamd_front::seam::{Call, MethodClass};
+use tiebeamd_front::service::{Call, MethodClass};
 use tiebeamd_store::history::{HistoryError, PAGE_RECORDS_MAX, Page, Request};
 
 /// By how much a part can outlive a whole that was stopped: the longest deadline of such a part.
@@ -39,7 +39,7 @@ pub(super) const JOB_HISTORY: Method = Method {
 async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
     let mut request = Request::read(a.value(0))?;
     let user = user_of(&call).to_owned();
-    let state = engine.board.state();
+    let state = engine.applied.state();
     let viewer = engine.viewer(&user);
     let sees_all = viewer.sees_all;
     request.filter.first_own_job = viewer.first_job;
@@ -62,7 +62,7 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
     let mut records = Vec::new();
     if request.cursor.is_none() {
         let visible_to = (!sees_all).then_some(user.as_str());
-        records = live(&engine.board.state(), &state, &request, visible_to);
+        records = live(&engine.applied.state(), &state, &request, visible_to);
     }
     if only_live {
         return Ok(json!({"records": records, "cursor": null}));
@@ -137,7 +137,7 @@ const STAMPS_WAIT: Duration = Duration::from_millis(500);
 async fn wait_for_stamps(engine: &Engine, seen: &State) {
     let until = tokio::time::Instant::now() + STAMPS_WAIT;
     let waits = |newest: &State| seen.uncommitted.iter().any(|job| newest.jobs.contains_key(job));
-    while waits(&engine.board.state()) && tokio::time::Instant::now() < until {
+    while waits(&engine.applied.state()) && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -207,7 +207,7 @@ fn summary(record: &JobRecord, stage: &str) -> Value {
 
 /// Adds what only parts and dry runs have.
 fn note_from_record(summary: &mut Value, record: &JobRecord) {
-    note_whole(summary, record);
+    add_parent(summary, record);
     if record.mode == Mode::DryRun {
         summary["mode"] = json!(record.mode);
     }

@@ -1,15 +1,15 @@
 //! The methods of a job's life: start, wait, result, exec, info, cancel, file.
 
 use super::arguments::Arguments;
-use super::{Method, Right, output, parts, until_cut_off, user_of};
-use crate::cluster::Awaits;
+use super::{Method, Right, child_jobs, output, until_cut_off, user_of};
+use crate::cluster::CommitWaitGuard;
 use crate::engine::Engine;
 use crate::engine::volatile;
-use crate::pipeline::{live, result, submit};
+use crate::pipeline::{live_output, result, submit};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::Answer;
+use tiebeam_core::ApplyResult;
 use tiebeam_core::admit::Kwargs;
 use tiebeam_core::job::parse_job_id;
 use tiebeam_core::proposal::{Body, Cancel};
@@ -17,7 +17,7 @@ use tiebeam_proto::limits::WAIT_SECONDS;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
-use tiebeamd_front::seam::{Call, MethodClass};
+use tiebeamd_front::service::{Call, MethodClass};
 
 const START_ARGUMENTS: &[&str] = &["name", "kwargs"];
 
@@ -134,7 +134,7 @@ async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
         engine.volatile.keep(&account_of(&engine, &call), &result, true);
         return to_json(result);
     }
-    let _awaits = Awaits::begin(&engine.cluster);
+    let _awaits = CommitWaitGuard::begin(&engine.cluster);
     // Admission makes strings of the numbers in lists, so the job itself cannot warn of those.
     let declaration = tiebeam_jobs::find_any(a.text(0)?).map(|job| &job.declaration);
     let numbers = declaration.map(|job| tiebeam_core::admit::number_warnings(job, &kwargs.params));
@@ -165,7 +165,7 @@ async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
 
 /// The log index of a change that has no committed stamp yet.
 fn change_index(engine: &Engine, id: &str) -> Option<u64> {
-    tiebeam_executor::commit::change_index(&engine.board.state(), id)
+    tiebeam_executor::commit_wait::change_index(&engine.applied.state(), id)
 }
 
 /// The result of a job that has ended, once its change is committed. A master that is none any more
@@ -210,7 +210,7 @@ fn to_json(mut result: ResultObject) -> Result<Value, RpcError> {
 /// The owner of the caller's volatile results, which differs from a deleted namesake.
 fn account_of(engine: &Engine, call: &Call) -> String {
     let user = user_of(call);
-    let created = tiebeam_core::account::created_in(&engine.board.state().config, user);
+    let created = tiebeam_core::account::created_in(&engine.applied.state().config, user);
     format!("{user} {}", created.unwrap_or(0))
 }
 
@@ -223,7 +223,7 @@ async fn wait_for(
     wait: Option<Duration>,
 ) -> Option<Arc<JobRecord>> {
     let (_, sequence) = parse_job_id(id)?;
-    let end = engine.board.job_end(sequence);
+    let end = engine.applied.job_end(sequence);
     let limit = async {
         match wait {
             Some(wait) => tokio::time::sleep(wait).await,
@@ -291,7 +291,7 @@ async fn job_result(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
 /// Keeps that somebody read a job that is not theirs.
 pub(super) fn note_read(engine: &Engine, call: &Call, record: &JobRecord) {
     let user = user_of(call);
-    let is_auditor = engine.board.state().is_in_any(user, &["auditor"]);
+    let is_auditor = engine.applied.state().is_in_any(user, &["auditor"]);
     if is_auditor && !engine.viewer(user).owns(&record.user, &record.job) {
         engine.auth.note_auditor_read(user, &submit::source_text(call.source), &record.job);
     }
@@ -308,7 +308,7 @@ async fn job_info(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
         record = result::visible(&engine, user_of(&call), id)?.0;
     }
     let mut info = json!(*record);
-    let state = engine.board.state();
+    let state = engine.applied.state();
     let stage = match state.live_job(id) {
         Some(job) => job.stage.name(),
         None if record.stages.committed.is_some() => "committed",
@@ -324,13 +324,13 @@ async fn job_info(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
         info["progress"] = json!({"percent": percent, "text": text});
     }
     if !ended {
-        let live = live::of_job(&engine, id).await;
+        let live = live_output::of_job(&engine, id).await;
         if !live.is_empty() {
             info["live"] = Value::Object(live);
         }
     }
-    parts::note_whole(&mut info, &record);
-    let parts = parts::live(&engine, &state, id);
+    child_jobs::add_parent(&mut info, &record);
+    let parts = child_jobs::live(&engine, &state, id);
     if !parts.is_empty() {
         info["parts"] = json!(parts);
     }
@@ -344,7 +344,7 @@ async fn job_info(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
 async fn job_cancel(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
     let id = a.text(0)?;
     let (record, ended) = result::visible(&engine, user_of(&call), id)?;
-    let state = engine.board.state();
+    let state = engine.applied.state();
     let user = user_of(&call);
     // An auditor reads every job's record and does nothing else.
     let may = engine.viewer(user).owns(&record.user, &record.job) || state.may_cancel_any(user);
@@ -361,7 +361,7 @@ async fn job_cancel(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
     let cancel =
         Cancel { job: sequence, user: user.to_owned(), time: engine.proposer.wall(), late: false };
     match engine.proposer.propose(Body::Cancel(cancel)).await {
-        Ok(Answer::Cancel(word)) => Ok(json!(word)),
+        Ok(ApplyResult::Cancel(word)) => Ok(json!(word)),
         Ok(_) => {
             Err(RpcError::new(ErrorCode::Internal, "the log gave an answer that does not fit"))
         }
@@ -372,7 +372,7 @@ async fn job_cancel(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
 /// Waits for a while until the record of a job that has ended is in the history.
 async fn until_archived(engine: &Engine, id: &str) {
     if let Some((_, sequence)) = parse_job_id(id) {
-        let _ = tokio::time::timeout(STAMP_WAIT, engine.board.job_archived(sequence)).await;
+        let _ = tokio::time::timeout(STAMP_WAIT, engine.applied.job_archived(sequence)).await;
     }
 }
 
@@ -386,6 +386,6 @@ async fn job_file(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
     }
     match a.value(1) {
         Value::Null => crate::engine::records::job_file(&engine, id, &record).map(Value::String),
-        _ => output::whole(&engine, &record, a.text(1)?).await,
+        _ => output::full_text(&engine, &record, a.text(1)?).await,
     }
 }

@@ -5,12 +5,12 @@
 
 pub mod arguments;
 mod catalogue;
+mod child_jobs;
 mod console;
 mod events;
 mod history;
 mod jobs;
 mod output;
-mod parts;
 mod users;
 
 use crate::engine::{Engine, logins};
@@ -20,7 +20,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::seam::{Call, MethodClass};
+use tiebeamd_front::service::{Call, MethodClass};
 
 pub use events::subscribed;
 
@@ -115,7 +115,7 @@ pub(crate) fn user_of(call: &Call) -> &str {
 }
 
 /// How often a call that waits looks at what nobody tells of: whether this node's disk hangs.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Resolves when the caller's login is revoked; a call that waits then answers.
 pub(crate) async fn until_revoked(engine: &Engine, call: &Call) {
@@ -129,11 +129,11 @@ pub(crate) async fn until_revoked(engine: &Engine, call: &Call) {
 /// place because its disk hangs: nothing that happens there is told to it then, so a call that
 /// waits would wait for ever.
 pub(crate) async fn until_cut_off(engine: &Engine, call: &Call) {
-    let is_member = || engine.board.state().members.contains_key(&engine.cluster.own());
+    let is_member = || engine.applied.state().members.contains_key(&engine.cluster.own());
     let hangs = || engine.metrics.log_stalls.lasts().is_some() && !engine.role.borrow().leads;
     let cut_off = async {
         while is_member() && !hangs() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     tokio::select! {

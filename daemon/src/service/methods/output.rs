@@ -3,9 +3,9 @@
 use super::arguments::Arguments;
 use super::jobs::note_read;
 use super::{Method, Right, user_of};
+use crate::background::outputs::replicate::{self, OutputError};
 use crate::engine::Engine;
-use crate::pipeline::{live, result};
-use crate::upkeep::outputs::spread::{self, OutputError};
+use crate::pipeline::{live_output, result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeam_proto::{ErrorCode, RpcError};
-use tiebeamd_front::seam::{Call, MethodClass};
+use tiebeamd_front::service::{Call, MethodClass};
 
 pub(super) const JOB_OUTPUT: Method = Method {
     name: "job_output",
@@ -38,15 +38,16 @@ async fn job_output(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
         })?,
     };
     if command.result == "open" && record.outcome.is_none() {
-        let piece = live::piece(&engine, command.node, (&record.job, &command.name), from).await;
+        let piece =
+            live_output::piece(&engine, command.node, (&record.job, &command.name), from).await;
         let silent = || format!("node {}, where the command runs, does not answer", command.node);
         let piece = piece.ok_or_else(|| RpcError::new(ErrorCode::TooBusy, silent()))?;
         let end = from.saturating_add(piece.len() as u64);
-        let next = (piece.len() >= live::PIECE_BYTES).then_some(end);
+        let next = (piece.len() >= live_output::PIECE_BYTES).then_some(end);
         let piece = json!({BASE64_KEY: STANDARD.encode(piece)});
         return Ok(json!({"piece": piece, "next": next, "output_bytes": end, "running": true}));
     }
-    let (piece, is_last) = spread::piece_of(&engine, &command, from).await.map_err(missing)?;
+    let (piece, is_last) = replicate::piece_of(&engine, &command, from).await.map_err(missing)?;
     let next = (!is_last).then(|| from + piece.len() as u64);
     Ok(json!({
         "piece": {BASE64_KEY: STANDARD.encode(piece)},
@@ -57,13 +58,13 @@ async fn job_output(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
 }
 
 /// What a command of the job printed, as one text.
-pub(super) async fn whole(
+pub(super) async fn full_text(
     engine: &Arc<Engine>,
     record: &JobRecord,
     name: &str,
 ) -> Result<Value, RpcError> {
     let command = command_of(engine, record, name)?;
-    spread::whole_output(engine, &command).await.map(Value::String).map_err(missing)
+    replicate::full_output(engine, &command).await.map(Value::String).map_err(missing)
 }
 
 /// The command of this name, as the end that came late says it, if there is one.

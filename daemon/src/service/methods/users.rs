@@ -4,11 +4,11 @@ use super::arguments::Arguments;
 use super::{Method, Right};
 use crate::auth;
 use crate::auth::token::Claims;
+use crate::background::members::key_rotation;
 use crate::engine::Engine;
-use crate::home::secret::Secret;
+use crate::local::secret::Secret;
 use crate::pipeline::submit::{self, source_text};
 use crate::state::proposer::ProposeError;
-use crate::upkeep::members::rotation;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::State;
@@ -18,7 +18,7 @@ use tiebeam_core::proposal::{Body, REVOKED_MAX, Revoke};
 use tiebeam_core::settings;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, time::Time};
-use tiebeamd_front::seam::{Call, Credentials, MethodClass};
+use tiebeamd_front::service::{Call, Credentials, MethodClass};
 use zeroize::Zeroizing;
 
 /// Logouts of one user in an hour, once half of the room for ended tokens is taken.
@@ -70,7 +70,7 @@ fn refused() -> RpcError {
 
 /// Wall-clock time at which something ends that ends at this cluster time.
 fn ends_at(engine: &Engine, expires_us: u64) -> Time {
-    let left = expires_us.saturating_sub(engine.board.clock_us());
+    let left = expires_us.saturating_sub(engine.applied.clock_us());
     Time(engine.proposer.wall().0.saturating_add(i64::try_from(left).unwrap_or(i64::MAX)))
 }
 
@@ -86,9 +86,9 @@ async fn user_login(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
         }
         Err(_) => return Err(refused()),
     };
-    crate::engine::logins::keep_rehash(&engine, &login).await;
-    rotation::settled(&engine).await;
-    let default_s = settings::integer(&engine.board.state().config, "login", "token_ttl_s");
+    crate::engine::logins::store_rehash(&engine, &login).await;
+    key_rotation::settled(&engine).await;
+    let default_s = settings::integer(&engine.applied.state().config, "login", "token_ttl_s");
     let issued = engine.auth.issue_token(&login, Some(ttl_s.unwrap_or(default_s)));
     let (token, claims) = issued.map_err(|error| {
         RpcError::new(ErrorCode::InvalidArguments, error.to_string()).field("ttl_s")
@@ -104,13 +104,13 @@ async fn user_logout(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
         return Err(RpcError::new(ErrorCode::Forbidden, "this is not a token of yours"));
     }
     // State has room for a limited number of ended tokens, which one user must not take from all.
-    let is_crowded = engine.board.state().revoked.len() >= REVOKED_MAX / 2;
+    let is_crowded = engine.applied.state().revoked.len() >= REVOKED_MAX / 2;
     if is_crowded && !engine.logouts.take(&claims.user, 1, LOGOUTS_PER_HOUR) {
         return Err(too_many_logouts());
     }
     let revoke = Revoke { token: claims.id.clone(), expires_us: claims.expires_us };
     engine.proposer.propose(Body::Revoke(revoke)).await.map_err(|error| error.to_rpc(true))?;
-    match is_ended(&engine.board.state(), &claims) {
+    match is_ended(&engine.applied.state(), &claims) {
         true => Ok(json!(true)),
         false => Err(too_many_logouts()),
     }
@@ -130,7 +130,7 @@ fn user_state(engine: &Engine, call: &Call) -> Value {
     let Some(caller) = &call.caller else { return Value::Null };
     json!({
         "user": caller.user,
-        "groups": engine.board.state().groups_of(&caller.user).collect::<Vec<_>>(),
+        "groups": engine.applied.state().groups_of(&caller.user).collect::<Vec<_>>(),
         "via": caller.via.name(),
         "expires": caller.expires_us.map(|expires_us| ends_at(engine, expires_us)),
     })
@@ -143,8 +143,8 @@ async fn user_init(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Valu
         "one_time_secret": a.text(1)?,
         "password": a.text(2)?,
     });
-    let state = engine.board.state();
-    let hash = crate::home::keys::one_time_hash(a.text(1)?);
+    let state = engine.applied.state();
+    let hash = crate::local::keys::one_time_hash(a.text(1)?);
     let credential = state.credentials.get(name.as_str());
     let kept = credential.and_then(|credential| credential.one_time_hash(engine.expiry_clock()));
     let fits = kept.is_some_and(|kept| {
@@ -188,7 +188,7 @@ async fn end_of(engine: &Engine, call: &Call, id: &str) -> Result<Arc<JobRecord>
     let unknown = || ProposeError::Unknown.to_rpc(false);
     let (_, sequence) = parse_job_id(id).ok_or_else(unknown)?;
     tokio::select! {
-        _ = engine.board.job_end(sequence) => {}
+        _ = engine.applied.job_end(sequence) => {}
         () = call.stop.cancelled() => return Err(unknown()),
     }
     let found = engine.job(id).map_err(|_| unknown())?;

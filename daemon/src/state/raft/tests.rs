@@ -3,19 +3,19 @@
 use super::*;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, channel, sync_channel};
-use tiebeam_core::proposal::{Body, Header, Proposal, Raise};
+use tiebeam_core::proposal::{Body, Header, Proposal, RaiseLevel};
 use tiebeam_proto::time::Time;
 use tiebeam_replica::membership::Change;
 use tiebeam_replica::node::NodeSettings;
 use tiebeam_replica::recovery::Start;
 use tiebeam_replica::snapshot::SnapshotMeta;
-use tiebeam_replica::{Group, HardState};
+use tiebeam_replica::{HardState, WriteBatch};
 
 /// What the thread sent, and the snapshot that it asked for.
 #[derive(Default)]
 struct Caught {
     sent: Mutex<Vec<Vec<u8>>>,
-    wanted: Mutex<Option<Mark>>,
+    wanted: Mutex<Option<LogPosition>>,
 }
 
 impl Outbox for Caught {
@@ -26,7 +26,7 @@ impl Outbox for Caught {
         true
     }
 
-    fn fetch_snapshot(&self, mark: Mark) {
+    fn fetch_snapshot(&self, mark: LogPosition) {
         *self.wanted.lock().unwrap() = Some(mark);
     }
 
@@ -51,9 +51,9 @@ struct Pair {
 const LEADER: u64 = 11 << 16 | 1;
 const LEARNER: u64 = 12 << 16 | 1;
 /// Where the leader's snapshot stands; its log begins there.
-const SNAPSHOT: Mark = Mark { index: 50, term: 2 };
+const SNAPSHOT: LogPosition = LogPosition { index: 50, term: 2 };
 
-fn node(own: u64, mark: Mark) -> Node {
+fn node(own: u64, mark: LogPosition) -> Node {
     let membership = Membership { voters: [LEADER].into(), learners: [LEARNER].into() };
     let start = Start {
         snapshot: SnapshotMeta { mark, membership },
@@ -69,11 +69,11 @@ impl Pair {
         let ((to_log, for_log), (to_apply, for_apply)) = (channel(), sync_channel(64));
         let (role, _) = watch::channel(Role::default());
         let outbox = Arc::new(Caught::default());
-        let first = Mark { index: 1, term: 1 };
-        let knobs = Knobs {
+        let first = LogPosition { index: 1, term: 1 };
+        let knobs = RaftThreadOptions {
             tick: Duration::from_millis(100),
             floor: first.index,
-            snapshot: Place { index: first.index, record: 0 },
+            snapshot: SnapshotPosition { index: first.index, record: 0 },
             alone: false,
             metrics: Arc::default(),
             gathered: Arc::default(),
@@ -118,7 +118,7 @@ impl Pair {
     }
 
     /// The groups that the log writer was given, all of which are written now.
-    fn written(&mut self) -> Vec<Group> {
+    fn written(&mut self) -> Vec<WriteBatch> {
         let mut groups = Vec::new();
         while let Ok(work) = self.for_log.try_recv() {
             if let ToLog::Append(group) = work {
@@ -160,7 +160,7 @@ impl Pair {
     }
 
     /// Lets the two talk until the learner asks for the leader's snapshot.
-    fn until_a_snapshot_is_offered(&mut self) -> Mark {
+    fn until_a_snapshot_is_offered(&mut self) -> LogPosition {
         for _ in 0..50 {
             self.lead(Input::Tick);
             if let Some(mark) = *self.outbox.wanted.lock().unwrap() {
@@ -187,7 +187,7 @@ fn the_log_waits_for_a_leaders_snapshot_to_be_durable() {
     assert!(pair.written().is_empty(), "nothing reaches the log while the snapshot is fetched");
     assert!(pair.for_apply.try_recv().is_err(), "and nothing reaches State");
 
-    let other = Mark { index: SNAPSHOT.index - 1, ..SNAPSHOT };
+    let other = LogPosition { index: SNAPSHOT.index - 1, ..SNAPSHOT };
     let state = || Box::new(State { applied: SNAPSHOT.index, ..State::default() });
     pair.turn(ToRaft::Fetched { mark: other, state: state() });
     assert!(pair.written().is_empty(), "another snapshot is not the one");
@@ -262,7 +262,7 @@ fn a_member_that_fetches_for_long_keeps_no_other_from_its_next_offer() {
 fn newer_snapshots_take_no_entries_from_a_member_that_is_behind() {
     let mut pair = Pair::new();
     pair.take_over();
-    let held = Held { from: 0, to: u64::MAX };
+    let held = DurableRange { from: 0, to: u64::MAX };
     pair.turn(ToRaft::Held([(LEADER, held), (LEARNER, held)].into()));
     for ticket in 1..=2 {
         pair.thread.node.receive(Input::Propose { ticket, payload: "one".into() });
@@ -316,15 +316,15 @@ fn a_change_that_cannot_be_made_is_decided_anew() {
     let propose = |pair: &mut Pair, change, payload: Vec<u8>| {
         let (reply, mut answer) = oneshot::channel();
         let header = Header { wall: Time(0), elapsed_us: 0, proposer: 11 };
-        let body = Body::Raise(Raise { level: 1 });
+        let body = Body::Raise(RaiseLevel { level: 1 });
         let proposal = Arc::new(Proposal { header, body });
-        let proposed = Proposed { payload, proposal, reply, change };
+        let proposed = PendingProposal { payload, proposal, reply, change };
         pair.turn(ToRaft::Request(Request::Propose(Box::new(proposed))));
         answer.try_recv().unwrap()
     };
     let there = Change::AddLearner(LEARNER);
-    assert_eq!(propose(&mut pair, Some(there), vec![1]), Ok(Answer::Stale));
+    assert_eq!(propose(&mut pair, Some(there), vec![1]), Ok(ApplyResult::Stale));
     let own = Change::Remove(LEADER);
-    assert_eq!(propose(&mut pair, Some(own), vec![1]), Ok(Answer::Stale));
+    assert_eq!(propose(&mut pair, Some(own), vec![1]), Ok(ApplyResult::Stale));
     assert_eq!(propose(&mut pair, None, Vec::new()), Err(ProposeError::TooLong));
 }

@@ -10,11 +10,13 @@
 //! is removed for its old jobs while a new one gets it. A blob without such a file (a backup has
 //! none) stays.
 
-pub mod marks;
-mod turns;
+mod fetch_limit;
+pub mod references;
 
 use crate::durable::{self, DurableError};
-use marks::Marks;
+use fetch_limit::FetchLimit;
+pub use fetch_limit::FetchPermit;
+use references::BlobRefs;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -24,8 +26,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_proto::canonical;
-pub use turns::Turn;
-use turns::Turns;
 
 /// Bytes of a piece on its way to another member.
 pub const PIECE_BYTES: usize = 1 << 20;
@@ -85,7 +85,7 @@ struct Shared {
     /// Held while a blob gets or loses its name, or its jobs change. Files say the truth: a panic
     /// leaves them as a stop would.
     order: Mutex<()>,
-    turns: Turns,
+    turns: FetchLimit,
     /// Blobs of commands that ended here with fewer copies than they should have.
     short: Mutex<BTreeSet<String>>,
 }
@@ -115,12 +115,12 @@ impl Blobs {
     }
 
     /// Notes that a blob lacks copies: they are made up for soon.
-    pub fn note_short(&self, digest: &str) {
+    pub fn mark_under_replicated(&self, digest: &str) {
         self.short().insert(digest.to_owned());
     }
 
     /// Those that were noted since it was last asked.
-    pub fn take_short(&self) -> BTreeSet<String> {
+    pub fn take_under_replicated(&self) -> BTreeSet<String> {
         std::mem::take(&mut self.short())
     }
 
@@ -204,11 +204,11 @@ impl Blobs {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn marks(&self, digest: &str) -> Result<Marks, BlobError> {
+    pub fn marks(&self, digest: &str) -> Result<BlobRefs, BlobError> {
         let path = self.marks_path(digest)?;
         match fs::read_to_string(&path) {
-            Ok(text) => Ok(Marks::parse(&text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Marks::default()),
+            Ok(text) => Ok(BlobRefs::parse(&text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BlobRefs::default()),
             Err(error) => Err(failed("read", &path)(error)),
         }
     }
@@ -217,13 +217,13 @@ impl Blobs {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn note(&self, digest: &str, marks: &Marks) -> Result<Marks, BlobError> {
+    pub fn add_refs(&self, digest: &str, marks: &BlobRefs) -> Result<BlobRefs, BlobError> {
         let _order = self.in_order();
         self.add(digest, marks)
     }
 
     /// The same, for who holds the order.
-    fn add(&self, digest: &str, marks: &Marks) -> Result<Marks, BlobError> {
+    fn add(&self, digest: &str, marks: &BlobRefs) -> Result<BlobRefs, BlobError> {
         let (path, mut all) = (self.marks_path(digest)?, self.marks(digest)?);
         let new = all.lacking(marks);
         if new.is_empty() {
@@ -258,7 +258,7 @@ impl Blobs {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn claim(&self, digest: &str, marks: &Marks) -> Result<Option<Marks>, BlobError> {
+    pub fn claim(&self, digest: &str, marks: &BlobRefs) -> Result<Option<BlobRefs>, BlobError> {
         let _order = self.in_order();
         self.bytes(digest).map(|_| self.add(digest, marks)).transpose()
     }
@@ -271,7 +271,7 @@ impl Blobs {
     pub fn move_in(&self, digest: &str, job: &str, own: &Path) -> Result<bool, BlobError> {
         let _order = self.in_order();
         if fs::metadata(own).is_ok_and(|found| found.is_file()) {
-            self.add(digest, &Marks::of(job))?;
+            self.add(digest, &BlobRefs::of(job))?;
             let place = self.path(digest)?;
             fs::rename(own, &place).map_err(failed("move to the blobs", own))?;
             self.sync()?;
@@ -284,7 +284,7 @@ impl Blobs {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn remove_of(&self, digest: &str, marks: &Marks) -> Result<bool, BlobError> {
+    pub fn remove_of(&self, digest: &str, marks: &BlobRefs) -> Result<bool, BlobError> {
         let _order = self.in_order();
         if self.marks(digest)? != *marks {
             return Ok(false);
@@ -305,7 +305,7 @@ impl Blobs {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn remove_spoilt(&self, digest: &str) -> Result<bool, BlobError> {
+    pub fn remove_corrupt(&self, digest: &str) -> Result<bool, BlobError> {
         let path = self.path(digest)?;
         let mut file = File::open(&path).map_err(failed("open", &path))?;
         let (mut hash, mut piece) = (Sha256::new(), vec![0; PIECE_BYTES]);
@@ -393,7 +393,7 @@ impl Incoming {
     ///
     /// # Errors
     /// It is not what its name says, or the disk failed.
-    pub fn finish(self, marks: &Marks) -> Result<(), BlobError> {
+    pub fn finish(self, marks: &BlobRefs) -> Result<(), BlobError> {
         let found = canonical::hex(&self.hash.clone().finalize());
         if found != self.digest {
             return Err(BlobError::Other(found));
@@ -429,9 +429,9 @@ mod tests {
         let blobs = Blobs::of(folder.path());
         let whole = vec![7; PIECE_BYTES + 5];
         let digest = digest_of(&whole);
-        let mut spoilt = blobs.receive(&digest).unwrap();
-        spoilt.push(&whole[1..]).unwrap();
-        assert!(matches!(spoilt.finish(&Marks::default()), Err(BlobError::Other(_))));
+        let mut corrupt = blobs.receive(&digest).unwrap();
+        corrupt.push(&whole[1..]).unwrap();
+        assert!(matches!(corrupt.finish(&BlobRefs::default()), Err(BlobError::Other(_))));
         let mut cut = blobs.receive(&digest).unwrap();
         cut.push(&whole[..9]).unwrap();
         drop(cut);
@@ -443,17 +443,17 @@ mod tests {
             one.push(piece).unwrap();
             other.push(piece).unwrap();
         }
-        one.finish(&Marks::default()).unwrap();
-        other.finish(&Marks::default()).unwrap();
+        one.finish(&BlobRefs::default()).unwrap();
+        other.finish(&BlobRefs::default()).unwrap();
         assert_eq!(blobs.list().unwrap(), std::slice::from_ref(&digest));
         assert_eq!(blobs.bytes(&digest), Some(whole.len() as u64));
         let first = blobs.piece(&digest, 0).unwrap();
         let second = blobs.piece(&digest, first.len() as u64).unwrap();
         assert_eq!((first.len(), second.len()), (PIECE_BYTES, 5));
         assert!(blobs.piece(&digest, whole.len() as u64).unwrap().is_empty());
-        assert!(!blobs.remove_spoilt(&digest).unwrap());
+        assert!(!blobs.remove_corrupt(&digest).unwrap());
         fs::write(folder.path().join("blobs").join(&digest), &whole[1..]).unwrap();
-        assert!(blobs.remove_spoilt(&digest).unwrap() && blobs.bytes(&digest).is_none());
+        assert!(blobs.remove_corrupt(&digest).unwrap() && blobs.bytes(&digest).is_none());
     }
 
     fn store() -> (Folder, Blobs) {
@@ -463,7 +463,7 @@ mod tests {
         (folder, blobs)
     }
 
-    fn receive(blobs: &Blobs, bytes: &[u8], marks: &Marks) -> String {
+    fn receive(blobs: &Blobs, bytes: &[u8], marks: &BlobRefs) -> String {
         let digest = digest_of(bytes);
         let mut incoming = blobs.receive(&digest).unwrap();
         incoming.push(bytes).unwrap();
@@ -474,39 +474,39 @@ mod tests {
     #[test]
     fn a_blob_knows_its_jobs_and_goes_with_them() {
         let (folder, blobs) = store();
-        let digest = receive(&blobs, b"x", &Marks::default());
+        let digest = receive(&blobs, b"x", &BlobRefs::default());
         assert!(blobs.marks(&digest).unwrap().is_empty());
         for job in ["11.1", "12.9", "11.1"] {
-            blobs.note(&digest, &Marks::of(job)).unwrap();
+            blobs.add_refs(&digest, &BlobRefs::of(job)).unwrap();
         }
         let path = folder.path().join(format!("blobs/{digest}.jobs"));
         let mut torn = OpenOptions::new().append(true).open(&path).unwrap();
         torn.write_all(b"13.").unwrap();
-        let all = blobs.note(&digest, &Marks::of("13.4")).unwrap();
+        let all = blobs.add_refs(&digest, &BlobRefs::of("13.4")).unwrap();
         assert_eq!(all.jobs(), ["11.1", "12.9", "13.4"]);
         assert_eq!(blobs.marks(&digest).unwrap(), all);
         assert_eq!(blobs.list().unwrap().len(), 1, "the jobs are no blob");
         blobs.fold(&digest, |job| job != "13.4", 77).unwrap();
         let folded = blobs.marks(&digest).unwrap();
-        assert_eq!(folded, Marks::parse("13.4\nrecords 77"));
+        assert_eq!(folded, BlobRefs::parse("13.4\nrecords 77"));
         fs::write(folder.path().join("blobs/.unfinished"), "").unwrap();
         blobs.clear_unfinished().unwrap();
         assert!(blobs.remove_of(&digest, &folded).unwrap());
         assert!(blobs.names().unwrap().is_empty());
-        assert!(blobs.remove_of(&digest, &Marks::default()).is_ok(), "it had gone");
+        assert!(blobs.remove_of(&digest, &BlobRefs::default()).is_ok(), "it had gone");
     }
 
     #[test]
     fn a_blob_that_a_new_job_got_is_not_removed_for_its_old_ones() {
         let (_folder, blobs) = store();
-        let digest = receive(&blobs, b"x", &Marks::of("11.1"));
+        let digest = receive(&blobs, b"x", &BlobRefs::of("11.1"));
         let old = blobs.marks(&digest).unwrap();
         // The old job's record is gone; before that is acted on another job prints the same.
-        assert!(blobs.claim(&digest, &Marks::of("11.8")).unwrap().is_some());
+        assert!(blobs.claim(&digest, &BlobRefs::of("11.8")).unwrap().is_some());
         assert!(!blobs.remove_of(&digest, &old).unwrap());
         assert!(blobs.bytes(&digest).is_some());
         assert!(blobs.remove_of(&digest, &blobs.marks(&digest).unwrap()).unwrap());
-        let gone = blobs.claim(&digest, &Marks::of("11.9")).unwrap();
+        let gone = blobs.claim(&digest, &BlobRefs::of("11.9")).unwrap();
         assert_eq!(gone, None, "it is to be fetched");
         assert!(blobs.names().unwrap().is_empty(), "nothing is noted of what is not here");
     }
@@ -522,8 +522,8 @@ mod tests {
         assert!(blobs.move_in(&digest, "11.3", &own).is_err());
         let mut incoming = blobs.receive(&digest).unwrap();
         incoming.push(b"x").unwrap();
-        assert!(incoming.finish(&Marks::of("11.4")).is_err());
-        let marks = Marks::parse("11.3\n11.4");
+        assert!(incoming.finish(&BlobRefs::of("11.4")).is_err());
+        let marks = BlobRefs::parse("11.3\n11.4");
         assert_eq!(blobs.marks(&digest).unwrap(), marks);
         assert_eq!(blobs.without_blob().unwrap(), std::slice::from_ref(&digest));
         fs::remove_dir_all(folder.path().join(format!("blobs/{digest}"))).unwrap();

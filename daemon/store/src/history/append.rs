@@ -8,12 +8,12 @@
 
 use super::HistoryError;
 use super::block::{Block, LEVEL};
-use super::library::Library;
 use super::recover;
-use super::retain;
+use super::retention;
 use super::seal::sync_folder;
-use super::sealed::Sealed;
-use super::segment::{Extent, Place, Segment, index_path, segment_path};
+use super::segment::{BlockLocation, Extent, Segment, index_path, segment_path};
+use super::segment_index::SegmentIndex;
+use super::segment_set::SegmentSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -59,7 +59,7 @@ impl Entry {
 
 /// The segments as their writer sees them.
 pub(super) struct Segments {
-    pub(super) library: Arc<Library>,
+    pub(super) library: Arc<SegmentSet>,
     /// The segment that grows; none until the first append after a full one or a gap.
     pub(super) open: Option<(Arc<Segment>, File)>,
     /// The newest record, or State's head if that is further; `None` in an empty folder.
@@ -92,7 +92,7 @@ impl Segments {
         sync_folder(folder)?;
         let mut opened = Opened::default();
         let segments = load(folder, &mut opened)?;
-        let library = Arc::new(Library::new(folder.to_owned(), segments));
+        let library = Arc::new(SegmentSet::new(folder.to_owned(), segments));
         let compressor =
             zstd::bulk::Compressor::new(LEVEL).map_err(HistoryError::io("compress for", folder))?;
         let mut writer =
@@ -138,7 +138,7 @@ impl Segments {
     /// Checks that a record which is here has this hash.
     pub(super) fn same(&self, index: u64, hash: &Hash) -> Result<(), HistoryError> {
         let block = self.library.block(index)?;
-        match block.as_ref().and_then(|block| block.kept(index)) {
+        match block.as_ref().and_then(|block| block.stored_record(index)) {
             Some(kept) if kept.this != *hash => Err(HistoryError::Forked { index }),
             Some(_) | None => Ok(()),
         }
@@ -250,7 +250,7 @@ impl Segments {
         let offset = segment.extent().bytes;
         file.write_all_at(&bytes, offset).map_err(HistoryError::io("write", &segment.path))?;
         segment.update(|extent| {
-            extent.places.push(Place { first: first.index, offset });
+            extent.places.push(BlockLocation { first: first.index, offset });
             extent.bytes = offset + bytes.len() as u64;
             (extent.last, extent.head) = (last.index, last.this);
         });
@@ -368,14 +368,14 @@ pub(super) fn remove(path: &Path) -> Result<(), HistoryError> {
 /// The segments in the folder, oldest first. Cuts a torn tail, removes drafts.
 fn load(folder: &Path, opened: &mut Opened) -> Result<Vec<Arc<Segment>>, HistoryError> {
     remove_drafts(folder)?;
-    let files = firsts(folder)?;
-    retain::remove_orphans(folder, &listed(folder)?, &files)?;
+    let files = segment_starts(folder)?;
+    retention::remove_orphans(folder, &listed(folder)?, &files)?;
     let mut segments: Vec<Arc<Segment>> = Vec::with_capacity(files.len());
     for (nth, first) in files.iter().enumerate() {
         let tail = nth + 1 == files.len();
         let path = segment_path(folder, *first);
         let bytes = fs::metadata(&path).map_err(HistoryError::io("read", &path))?.len();
-        let sealed = Sealed::open(&index_path(folder, *first), bytes)?;
+        let sealed = SegmentIndex::open(&index_path(folder, *first), bytes)?;
         let extent = match sealed {
             Some(sealed) => Extent {
                 previous: sealed.footer.previous,
@@ -426,7 +426,7 @@ fn scanned(
 }
 
 /// The first records of the segment files in a folder, sorted.
-pub(super) fn firsts(folder: &Path) -> Result<Vec<u64>, HistoryError> {
+pub(super) fn segment_starts(folder: &Path) -> Result<Vec<u64>, HistoryError> {
     let mut firsts = Vec::new();
     for path in listed(folder)? {
         let first = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok());

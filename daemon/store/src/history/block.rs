@@ -145,31 +145,31 @@ pub(super) struct Block {
 
 /// What a block holds of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Body<'a> {
+pub(super) enum RecordBody<'a> {
     /// Its canonical JSON.
     Whole(&'a [u8]),
     /// It was pruned: its digest, if the second chain has it.
     Pruned(Option<Hash>),
 }
 
-impl<'a> Body<'a> {
+impl<'a> RecordBody<'a> {
     /// The canonical JSON.
     pub(super) fn whole(self) -> Option<&'a [u8]> {
         match self {
-            Body::Whole(canonical) => Some(canonical),
-            Body::Pruned(_) => None,
+            RecordBody::Whole(canonical) => Some(canonical),
+            RecordBody::Pruned(_) => None,
         }
     }
 }
 
-impl<'a> From<Option<&'a [u8]>> for Body<'a> {
-    fn from(canonical: Option<&'a [u8]>) -> Body<'a> {
-        canonical.map_or(Body::Pruned(None), Body::Whole)
+impl<'a> From<Option<&'a [u8]>> for RecordBody<'a> {
+    fn from(canonical: Option<&'a [u8]>) -> RecordBody<'a> {
+        canonical.map_or(RecordBody::Pruned(None), RecordBody::Whole)
     }
 }
 
 /// A record as it stands in a block.
-pub(super) struct Kept<'a> {
+pub(super) struct StoredRecord<'a> {
     pub(super) index: u64,
     pub(super) previous: Hash,
     pub(super) this: Hash,
@@ -179,10 +179,10 @@ pub(super) struct Kept<'a> {
     pub(super) digest: Option<Hash>,
 }
 
-impl<'a> Kept<'a> {
+impl<'a> StoredRecord<'a> {
     /// What the block holds of it.
-    pub(super) fn body(&self) -> Body<'a> {
-        self.canonical.map_or(Body::Pruned(self.digest), Body::Whole)
+    pub(super) fn body(&self) -> RecordBody<'a> {
+        self.canonical.map_or(RecordBody::Pruned(self.digest), RecordBody::Whole)
     }
 
     /// The record as everybody else knows it; `None` if it was pruned.
@@ -203,7 +203,7 @@ impl<'a> Kept<'a> {
 impl Block {
     /// A block of the records that follow `previous`, the first of them with index `first`.
     /// `None` stands for a pruned record.
-    pub(super) fn of<'a, B: Into<Body<'a>>>(
+    pub(super) fn of<'a, B: Into<RecordBody<'a>>>(
         first: u64,
         previous: Hash,
         records: impl IntoIterator<Item = (Hash, B)>,
@@ -215,9 +215,9 @@ impl Block {
             block.starts.push(block.raw.len() as u32);
             let digest;
             let (length, rest): (u32, &[u8]) = match body.into() {
-                Body::Whole(canonical) => (canonical.len() as u32, canonical),
-                Body::Pruned(None) => (PRUNED, &[]),
-                Body::Pruned(Some(left)) => {
+                RecordBody::Whole(canonical) => (canonical.len() as u32, canonical),
+                RecordBody::Pruned(None) => (PRUNED, &[]),
+                RecordBody::Pruned(Some(left)) => {
                     digest = left;
                     (DIGESTED, &digest)
                 }
@@ -270,8 +270,8 @@ impl Block {
             let (_, body) = split(&raw[at..]).ok_or("a record runs over its block's end")?;
             at += RECORD_OVERHEAD
                 + match body {
-                    Body::Whole(canonical) => canonical.len(),
-                    Body::Pruned(digest) => digest.map_or(0, |digest| digest.len()),
+                    RecordBody::Whole(canonical) => canonical.len(),
+                    RecordBody::Pruned(digest) => digest.map_or(0, |digest| digest.len()),
                 };
         }
         if starts.len() != header.count as usize {
@@ -293,11 +293,11 @@ impl Block {
 
     /// The hash of the last record.
     pub(super) fn head(&self) -> Hash {
-        self.kept(self.last()).map_or(self.previous, |kept| kept.this)
+        self.stored_record(self.last()).map_or(self.previous, |kept| kept.this)
     }
 
     /// The record with this index, if it is in this block.
-    pub(super) fn kept(&self, index: u64) -> Option<Kept<'_>> {
+    pub(super) fn stored_record(&self, index: u64) -> Option<StoredRecord<'_>> {
         let nth = usize::try_from(index.checked_sub(self.first)?).ok()?;
         let at = |nth: usize| self.raw.get(*self.starts.get(nth)? as usize..).and_then(split);
         let (this, body) = at(nth)?;
@@ -305,24 +305,24 @@ impl Block {
             None => self.previous,
             Some(before) => at(before)?.0,
         };
-        let digest = if let Body::Pruned(digest) = body { digest } else { None };
-        Some(Kept { index, previous, this, canonical: body.whole(), digest })
+        let digest = if let RecordBody::Pruned(digest) = body { digest } else { None };
+        Some(StoredRecord { index, previous, this, canonical: body.whole(), digest })
     }
 
     /// All records, oldest first.
-    pub(super) fn records(&self) -> impl DoubleEndedIterator<Item = Kept<'_>> {
-        (self.first..=self.last()).filter_map(|index| self.kept(index))
+    pub(super) fn records(&self) -> impl DoubleEndedIterator<Item = StoredRecord<'_>> {
+        (self.first..=self.last()).filter_map(|index| self.stored_record(index))
     }
 }
 
 /// The record at the start of these bytes: its hash, and what is there of it.
-fn split(raw: &[u8]) -> Option<(Hash, Body<'_>)> {
+fn split(raw: &[u8]) -> Option<(Hash, RecordBody<'_>)> {
     let (length, rest) = raw.split_first_chunk::<4>()?;
     let (this, rest) = rest.split_first_chunk::<32>()?;
     let body = match u32::from_le_bytes(*length) {
-        PRUNED => Body::Pruned(None),
-        DIGESTED => Body::Pruned(Some(*rest.first_chunk::<32>()?)),
-        length => Body::Whole(rest.get(..length as usize)?),
+        PRUNED => RecordBody::Pruned(None),
+        DIGESTED => RecordBody::Pruned(Some(*rest.first_chunk::<32>()?)),
+        length => RecordBody::Whole(rest.get(..length as usize)?),
     };
     Some((*this, body))
 }
@@ -348,15 +348,15 @@ mod tests {
         assert_eq!((block.first, block.last(), block.head()), (7, 9, [3; 32]));
         let kept: Vec<_> = block.records().map(|k| (k.index, k.previous[0], k.canonical)).collect();
         assert_eq!(kept, [(7, 9, Some(&b"{\"a\":1}"[..])), (8, 1, None), (9, 2, Some(b"{}"))]);
-        assert!(block.kept(6).is_none() && block.kept(10).is_none());
+        assert!(block.stored_record(6).is_none() && block.stored_record(10).is_none());
     }
 
     #[test]
     fn a_pruned_record_leaves_its_digest_in_a_block_of_the_next_format() {
         let records = [
-            ([1; 32], Body::Pruned(Some([5; 32]))),
-            ([2; 32], Body::Pruned(None)),
-            ([3; 32], Body::Whole(b"{}")),
+            ([1; 32], RecordBody::Pruned(Some([5; 32]))),
+            ([2; 32], RecordBody::Pruned(None)),
+            ([3; 32], RecordBody::Whole(b"{}")),
         ];
         let mut compressor = zstd::bulk::Compressor::new(LEVEL).unwrap();
         let bytes = Block::of(7, [9; 32], records).encode(5, &mut compressor).unwrap();

@@ -28,7 +28,7 @@ pub fn pieces(folder: &Path, upto: u64) -> Result<Vec<Piece>, HistoryError> {
     if upto == 0 {
         return Ok(Vec::new());
     }
-    let mut firsts = append::firsts(folder)?;
+    let mut firsts = append::segment_starts(folder)?;
     let growing = firsts.last().copied();
     firsts.retain(|first| *first <= upto);
     let mut pieces = Vec::new();

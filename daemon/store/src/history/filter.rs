@@ -1,7 +1,7 @@
 //! What a search looks for: the filter of `job_history`, and which facts and outlines fit it.
 
-use super::facts::{Facts, Subject};
-use super::outline::Outline;
+use super::block_summary::BlockSummary;
+use super::index_fields::{IndexFields, Subject};
 use super::seal::term;
 use super::search::PAGE_RECORDS_MAX;
 use serde_json::Value;
@@ -26,7 +26,7 @@ pub enum Subjects {
 }
 
 impl Subjects {
-    fn admit(self, facts: &Facts) -> bool {
+    fn admit(self, facts: &IndexFields) -> bool {
         match (self, facts.subject) {
             (Subjects::Listed, subject) => subject != Subject::Other,
             (Subjects::Notable, Subject::Other) => facts.may_be_event(),
@@ -184,7 +184,7 @@ fn wrong(key: &str, form: &str) -> RpcError {
 }
 
 impl Filter {
-    pub(super) fn admits(&self, facts: &Facts, visible_to: Option<&str>) -> bool {
+    pub(super) fn admits(&self, facts: &IndexFields, visible_to: Option<&str>) -> bool {
         let own = |user: &str| {
             facts.user == user && facts.job().is_some_and(|id| id.sequence >= self.first_own_job)
         };
@@ -208,7 +208,7 @@ impl Filter {
             && self.until.is_none_or(|until| earliest <= until.0)
     }
 
-    pub(super) fn may_be_in(&self, outline: &Outline<'_>, visible_to: Option<&str>) -> bool {
+    pub(super) fn may_be_in(&self, outline: &BlockSummary<'_>, visible_to: Option<&str>) -> bool {
         let user = |user: &str| outline.users.contains(&user);
         let has_events = match self.subjects {
             Subjects::Events(words) => outline.names.iter().any(|word| may_be_one_of(words, word)),

@@ -62,14 +62,14 @@ impl Segments {
 impl History {
     /// The lowest index at or above `floor` from which on nothing is missing, down from the
     /// newest record.
-    pub fn whole_above(&self, floor: u64) -> u64 {
+    pub fn contiguous_above(&self, floor: u64) -> u64 {
         self.shared.gaps(floor).last().map_or(floor, |(_, to)| to + 1)
     }
 
     /// The lowest index from which on every record up to the newest is here, down to the floor.
     /// It is one above the newest if none is. What was collected for a gap and is no segment yet
     /// does not count.
-    pub fn whole_from(&self) -> u64 {
+    pub fn contiguous_from(&self) -> u64 {
         match self.shared.gaps(self.floor()).last() {
             Some((_, to)) => to + 1,
             None => self.oldest().unwrap_or(self.newest() + 1),
@@ -77,7 +77,7 @@ impl History {
     }
 
     /// The newest record up to which none above `above` is missing.
-    pub fn whole_to(&self, above: u64) -> u64 {
+    pub fn contiguous_to(&self, above: u64) -> u64 {
         // Before the gaps: who skips tells of the gap first.
         let newest = self.newest();
         let gaps = self.shared.gaps(self.floor());

@@ -38,29 +38,29 @@
 //! [`Archived`]: tiebeam_proto::record::Archived
 
 mod append;
+mod backfill;
 mod block;
+mod block_summary;
 pub mod export;
-mod facts;
-mod fill;
 mod filter;
 mod gap;
-mod hot;
-mod index;
-mod library;
+mod hot_index;
+mod index_fields;
+mod indexer;
 mod options;
-mod outline;
 mod prune;
 mod query;
 mod queue;
 mod recover;
-mod retain;
+mod retention;
 mod seal;
-mod sealed;
 mod search;
 mod segment;
-mod thread;
+mod segment_index;
+mod segment_set;
 mod transfer;
 mod verify;
+mod writer;
 
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
@@ -68,16 +68,16 @@ pub mod fixture;
 mod tests;
 
 pub use append::Opened;
-pub use facts::{Facts, JobId, Subject};
-pub use fill::{Filled, Misfit};
+pub use backfill::{BackfillError, BackfillOutcome};
 pub use filter::{Filter, Request, Subjects};
-pub use index::{Batch, HotIndex, IndexError, Row, SledIndex};
-pub use options::Start;
+pub use hot_index::{Batch, HotIndex, IndexError, Row, SledIndex};
+pub use index_fields::{IndexFields, JobId, Subject};
+pub use options::HistoryOptions;
 pub use query::{History, Linked, Revisions, changes_path};
 pub use search::{Found, PAGE_RECORDS_MAX, Page};
-pub use thread::{HistoryHandle, HistoryThread, Metrics};
-pub use transfer::{PARCEL_BYTES, Parcel, ParcelError};
+pub use transfer::{BATCH_BYTES, RecordBatch, RecordBatchError};
 pub use verify::{Problem, Proven, Report, verify_behind, verify_segments};
+pub use writer::{HistoryHandle, HistoryThread, Metrics};
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -136,7 +136,7 @@ pub enum HistoryError {
     },
     /// What a peer sent for a gap is not what belongs there.
     #[error("a parcel of records does not fit")]
-    Misfit(#[source] Misfit),
+    Misfit(#[source] BackfillError),
     /// The hot index failed.
     #[error("the hot index failed")]
     Index(#[source] IndexError),

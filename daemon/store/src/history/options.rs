@@ -6,7 +6,7 @@ use tiebeam_proto::chain::Head;
 
 /// How to open a history.
 #[derive(Clone, Debug)]
-pub struct Start {
+pub struct HistoryOptions {
     /// `<data>/history`.
     pub folder: PathBuf,
     /// `<data>/index`.
@@ -20,10 +20,10 @@ pub struct Start {
     pub segment_bytes: u64,
 }
 
-impl Start {
+impl HistoryOptions {
     /// A history in `<data>/history` and `<data>/index` with the usual sizes.
-    pub fn at(data_folder: &std::path::Path, expected: Option<Head>) -> Start {
-        Start {
+    pub fn at(data_folder: &std::path::Path, expected: Option<Head>) -> HistoryOptions {
+        HistoryOptions {
             folder: data_folder.join("history"),
             index_folder: data_folder.join("index"),
             expected,
@@ -34,7 +34,7 @@ impl Start {
 
     /// The history of a node that recovers from a snapshot with this chain head. What is missing
     /// below the head is a gap, for the snapshot may be a peer's; what lies beyond it stays.
-    pub fn behind(data_folder: &std::path::Path, head: Head) -> Start {
-        Start { keep_beyond: true, ..Start::at(data_folder, Some(head)) }
+    pub fn behind(data_folder: &std::path::Path, head: Head) -> HistoryOptions {
+        HistoryOptions { keep_beyond: true, ..HistoryOptions::at(data_folder, Some(head)) }
     }
 }

@@ -11,14 +11,14 @@
 
 use super::HistoryError;
 use super::append::remove;
-use super::block::{Block, Body, Kept, LEVEL, RECORD_OVERHEAD};
-use super::facts::Facts;
-use super::library::Library;
+use super::block::{Block, LEVEL, RECORD_OVERHEAD, RecordBody, StoredRecord};
+use super::index_fields::IndexFields;
 use super::query::Shared;
-use super::queue::Wish;
+use super::queue::WriterCommand;
 use super::seal::{self, sync_folder};
-use super::sealed::Sealed;
-use super::segment::{Extent, Place, Segment, index_path};
+use super::segment::{BlockLocation, Extent, Segment, index_path};
+use super::segment_index::SegmentIndex;
+use super::segment_set::SegmentSet;
 use super::{BLOCK_RAW_BYTES, History, HistoryHandle};
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};
@@ -39,7 +39,7 @@ const ATTEMPTS: u32 = 6_000;
 
 /// What State says of records that are pruned. The indices only rise.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(super) struct PruneState {
     /// State's: reads below it are hidden.
     below: AtomicU64,
     /// The same in a snapshot that is durable.
@@ -50,7 +50,7 @@ pub(super) struct Reads {
     proof: Mutex<(u64, Hash)>,
 }
 
-impl Reads {
+impl PruneState {
     /// Reads below this record are hidden.
     pub(super) fn below(&self) -> u64 {
         self.below.load(Relaxed)
@@ -70,7 +70,7 @@ impl Reads {
 
     /// Whether this record is hidden.
     pub(super) fn hide(&self, record: &Archived) -> bool {
-        record.link.index < self.below() && Facts::of(&record.canonical).is_read()
+        record.link.index < self.below() && IndexFields::of(&record.canonical).is_read()
     }
 }
 
@@ -108,7 +108,7 @@ impl HistoryHandle {
 
 /// Has the history's thread look for work. One that has stopped finds it after the next start.
 fn look(shared: &Shared) {
-    let _ = shared.queue.wish(Wish::Look);
+    let _ = shared.queue.push_command(WriterCommand::Look);
 }
 
 impl History {
@@ -130,7 +130,7 @@ pub(super) fn is_due(segment: &Segment, below: u64) -> bool {
 /// there was no moment without a reader; then the segment is what it was. If only the index file
 /// could not be put in place the segment is an unsealed one, and is sealed again.
 pub(super) fn prune(
-    library: &Library,
+    library: &SegmentSet,
     segment: &Segment,
     digests_from: u64,
     stop: &AtomicBool,
@@ -156,7 +156,7 @@ pub(super) fn prune(
 }
 
 /// A moment without a reader; `None` if none comes, or there is no more time for it.
-fn moment<'a>(library: &'a Library, stop: &AtomicBool) -> Option<RwLockWriteGuard<'a, ()>> {
+fn moment<'a>(library: &'a SegmentSet, stop: &AtomicBool) -> Option<RwLockWriteGuard<'a, ()>> {
     for _ in 0..ATTEMPTS {
         if stop.load(Relaxed) {
             return None;
@@ -211,7 +211,7 @@ impl Drafts {
 
     /// Puts the new files in the place of the old ones. Whatever a crash leaves of this: an index
     /// file stands beside the segment that it is of, or there is none.
-    fn exchange(self, library: &Library, pruned: Segment) -> Result<(), HistoryError> {
+    fn exchange(self, library: &SegmentSet, pruned: Segment) -> Result<(), HistoryError> {
         let index = index_path(&library.folder, pruned.first);
         let aside = index.with_extension("old.tmp");
         rename(&index, &aside)?;
@@ -228,7 +228,7 @@ impl Drafts {
             .and_then(|()| rename(&self.index, &index))
             .and_then(|()| remove(&aside))
             .and_then(|()| sync_folder(&library.folder))
-            .and_then(|()| Sealed::open(&index, pruned.extent().bytes))
+            .and_then(|()| SegmentIndex::open(&index, pruned.extent().bytes))
             .map(|sealed| sealed.map(Arc::new));
         if let Ok(Some(sealed)) = &placed {
             pruned.update(|extent| {
@@ -269,11 +269,11 @@ struct Gathered {
 impl Gathered {
     /// Adds a record, or what is to be left of one. With `digests` a record that goes now leaves
     /// its digest.
-    fn add(&mut self, kept: &Kept<'_>, digests: bool) {
+    fn add(&mut self, kept: &StoredRecord<'_>, digests: bool) {
         if self.records.is_empty() {
             (self.first, self.previous) = (kept.index, kept.previous);
         }
-        let stays = kept.canonical.filter(|canonical| !Facts::of(canonical).is_read());
+        let stays = kept.canonical.filter(|canonical| !IndexFields::of(canonical).is_read());
         self.bytes += RECORD_OVERHEAD + stays.map_or(0, <[u8]>::len);
         let left = || kept.digest.or_else(|| kept.canonical.filter(|_| digests).map(digest));
         self.records.push((kept.this, stays.map(<[u8]>::to_vec).ok_or_else(left)));
@@ -290,8 +290,8 @@ impl Gathered {
             return Ok(());
         }
         let records = self.records.iter().map(|(this, body)| match body {
-            Ok(canonical) => (*this, Body::Whole(canonical)),
-            Err(digest) => (*this, Body::Pruned(*digest)),
+            Ok(canonical) => (*this, RecordBody::Whole(canonical)),
+            Err(digest) => (*this, RecordBody::Pruned(*digest)),
         });
         let block = Block::of(self.first, self.previous, records);
         let offset = draft.extent().bytes;
@@ -301,7 +301,7 @@ impl Gathered {
             .map_err(HistoryError::io("compress for", &draft.path))?;
         out.write_all(&bytes).map_err(HistoryError::io("write", &draft.path))?;
         draft.update(|extent| {
-            extent.places.push(Place { first: self.first, offset });
+            extent.places.push(BlockLocation { first: self.first, offset });
             extent.bytes = offset + bytes.len() as u64;
         });
         *self = Gathered::default();

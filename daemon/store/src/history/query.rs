@@ -7,20 +7,20 @@
 //! Request side: it returns errors, it never panics.
 
 use super::HistoryError;
-use super::facts::{Facts, JobId};
-use super::fill::Filler;
-use super::hot::Hot;
-use super::index::{
+use super::backfill::Backfill;
+use super::hot_index::{
     HotIndex, IndexError, Shared as SharedRow, addendum_key, last_number, mark_key, revision_of,
     shared_row,
 };
-use super::library::Library;
-use super::prune::Reads;
+use super::index_fields::{IndexFields, JobId};
+use super::indexer::Indexer;
+use super::prune::PruneState;
 use super::queue::{Pending, Queue};
-use super::sealed::Section;
 use super::segment::Segment;
-use super::thread::Metrics;
+use super::segment_index::Section;
+use super::segment_set::SegmentSet;
 use super::verify::{Proven, Report, Walk, verify_while};
+use super::writer::Metrics;
 use serde::Deserialize;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,18 +41,18 @@ const REVISIONS_LOOKED_AT_MAX: usize = 2_000;
 
 /// What writer and readers share.
 pub(super) struct Shared {
-    pub(super) library: Arc<Library>,
-    pub(super) hot: RwLock<Option<Hot>>,
+    pub(super) library: Arc<SegmentSet>,
+    pub(super) hot: RwLock<Option<Indexer>>,
     pub(super) queue: Queue,
     pub(super) metrics: Metrics,
     /// State's floor: readers see nothing below it, whether it was removed yet or not.
     pub(super) floor: AtomicU64,
     /// Which records of reads are pruned, and how far that may go on disk.
-    pub(super) reads: Reads,
+    pub(super) reads: PruneState,
     /// The head that State jumped to last; what lies below it may be missing.
     pub(super) skipped: Mutex<Option<Head>>,
     /// What was collected for a gap.
-    pub(super) filler: Mutex<Filler>,
+    pub(super) filler: Mutex<Backfill>,
 }
 
 /// A record, or what is left of a pruned one.
@@ -70,8 +70,10 @@ pub struct Linked {
 
 impl Linked {
     /// The facts of the record, as far as they are known.
-    pub fn facts(&self) -> Facts {
-        self.canonical.as_ref().map_or_else(|| Facts::pruned(self.since_us), |c| Facts::of(c))
+    pub fn facts(&self) -> IndexFields {
+        self.canonical
+            .as_ref()
+            .map_or_else(|| IndexFields::pruned(self.since_us), |c| IndexFields::of(c))
     }
 }
 
@@ -272,7 +274,8 @@ impl History {
             }
             below = made.checked_sub(1);
             if let Some(record) = self.record(index)? {
-                let late = since.is_none_or(|since| Facts::of(&record.canonical).ended >= since.0);
+                let late =
+                    since.is_none_or(|since| IndexFields::of(&record.canonical).ended >= since.0);
                 if late && path.is_none_or(|path| changes_path(&record.canonical, path)) {
                     page.records.push((made, record));
                 }
@@ -351,7 +354,7 @@ impl History {
             return Ok(Some(Linked { link, canonical, digest: None, since_us: 0 }));
         }
         let block = self.shared.library.block(index)?;
-        Ok(block.as_ref().and_then(|block| block.kept(index)).map(|kept| Linked {
+        Ok(block.as_ref().and_then(|block| block.stored_record(index)).map(|kept| Linked {
             link: kept.link(),
             canonical: kept.canonical.map(Arc::from),
             digest: kept.digest,

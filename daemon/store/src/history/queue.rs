@@ -5,7 +5,7 @@
 //! than the disk takes waits here. Locks are held for a few map operations, never across I/O.
 
 use super::HistoryError;
-use super::facts::{Facts, JobId, Subject};
+use super::index_fields::{IndexFields, JobId, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ const LINGER: Duration = Duration::from_millis(20);
 pub(super) type Synced = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>;
 
 /// A wish to the history thread.
-pub(super) enum Wish {
+pub(super) enum WriterCommand {
     /// Answer when everything up to this record is durable.
     SyncTo(u64, Synced),
     /// Keep a watermark.
@@ -43,7 +43,7 @@ pub(super) enum Wish {
 #[derive(Clone)]
 pub(super) struct Pending {
     pub(super) record: Archived,
-    pub(super) facts: Arc<Facts>,
+    pub(super) facts: Arc<IndexFields>,
 }
 
 #[derive(Default)]
@@ -56,7 +56,7 @@ struct Inner {
     /// The newest record that the thread has taken to write.
     taken: u64,
     untaken_bytes: usize,
-    wishes: Vec<Wish>,
+    commands: Vec<WriterCommand>,
     /// Whether the thread waits for a first record, rather than for company to it.
     idle: bool,
     stopping: bool,
@@ -64,9 +64,9 @@ struct Inner {
 }
 
 /// What the thread has to do next.
-pub(super) struct Taken {
+pub(super) struct WriterWork {
     pub(super) records: Vec<Pending>,
-    pub(super) wishes: Vec<Wish>,
+    pub(super) commands: Vec<WriterCommand>,
     /// Nothing will come any more, and nothing is left.
     pub(super) ended: bool,
 }
@@ -85,7 +85,7 @@ impl Queue {
     }
 
     /// Takes a record over; waits while there is no room.
-    pub(super) fn archive(&self, record: Archived, facts: Facts) -> Result<(), HistoryError> {
+    pub(super) fn archive(&self, record: Archived, facts: IndexFields) -> Result<(), HistoryError> {
         let facts = Arc::new(facts);
         let mut inner = self.lock();
         while inner.failed.is_none() && !inner.stopping && inner.is_full() {
@@ -101,12 +101,15 @@ impl Queue {
     }
 
     /// Leaves a wish; one that can no longer be fulfilled is given back.
-    pub(super) fn wish(&self, wish: Wish) -> Result<(), (Wish, HistoryError)> {
+    pub(super) fn push_command(
+        &self,
+        command: WriterCommand,
+    ) -> Result<(), (WriterCommand, HistoryError)> {
         let mut inner = self.lock();
         if let Err(error) = inner.refuse_if_over() {
-            return Err((wish, error));
+            return Err((command, error));
         }
-        inner.wishes.push(wish);
+        inner.commands.push(command);
         inner.idle = false;
         self.work.notify_one();
         Ok(())
@@ -114,7 +117,7 @@ impl Queue {
 
     /// Waits for something to do, `wait` at most, and takes a block's worth of it. `urgent`: a
     /// small block is not to wait for company.
-    pub(super) fn take(&self, wait: Option<Duration>, urgent: bool) -> Taken {
+    pub(super) fn take(&self, wait: Option<Duration>, urgent: bool) -> WriterWork {
         let mut inner = self.lock();
         if !inner.has_work() {
             inner.idle = true;
@@ -171,11 +174,11 @@ impl Queue {
     }
 
     /// Notes that the thread has ended, and why; gives the wishes that nobody will fulfil.
-    pub(super) fn fail(&self, reason: Arc<str>) -> Vec<Wish> {
+    pub(super) fn fail(&self, reason: Arc<str>) -> Vec<WriterCommand> {
         let mut inner = self.lock();
         inner.failed = Some(reason);
         self.room.notify_all();
-        std::mem::take(&mut inner.wishes)
+        std::mem::take(&mut inner.commands)
     }
 
     /// The record with this index, if it waits here.
@@ -203,7 +206,7 @@ impl Queue {
     }
 
     /// The facts of all records up to `last` that wait here, newest first.
-    pub(super) fn facts_to(&self, last: u64) -> Vec<(u64, Arc<Facts>)> {
+    pub(super) fn facts_to(&self, last: u64) -> Vec<(u64, Arc<IndexFields>)> {
         let inner = self.lock();
         let range = inner.pending.range(..=last).rev();
         range.map(|(index, pending)| (*index, Arc::clone(&pending.facts))).collect()
@@ -257,15 +260,15 @@ impl Inner {
     }
 
     fn has_work(&self) -> bool {
-        self.untaken_bytes > 0 || !self.wishes.is_empty() || self.stopping
+        self.untaken_bytes > 0 || !self.commands.is_empty() || self.stopping
     }
 
     fn wants_company(&self) -> bool {
         let small = self.untaken_bytes > 0 && self.untaken_bytes < super::BLOCK_RAW_BYTES;
-        small && self.wishes.is_empty() && !self.stopping
+        small && self.commands.is_empty() && !self.stopping
     }
 
-    fn take(&mut self) -> Taken {
+    fn take(&mut self) -> WriterWork {
         let (mut records, mut bytes, mut all) = (Vec::new(), 0, true);
         for (index, pending) in self.pending.range(self.taken + 1..) {
             if bytes >= super::BLOCK_RAW_BYTES {
@@ -277,7 +280,7 @@ impl Inner {
             records.push(pending.clone());
         }
         self.untaken_bytes = if all { 0 } else { self.untaken_bytes.saturating_sub(bytes).max(1) };
-        let ended = self.stopping && records.is_empty() && self.wishes.is_empty();
-        Taken { records, wishes: std::mem::take(&mut self.wishes), ended }
+        let ended = self.stopping && records.is_empty() && self.commands.is_empty();
+        WriterWork { records, commands: std::mem::take(&mut self.commands), ended }
     }
 }

@@ -7,7 +7,7 @@
 
 use super::HistoryError;
 use super::block::{Block, FORMATS, HEADER_BYTES, Header, MAGIC};
-use super::segment::Place;
+use super::segment::BlockLocation;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -16,7 +16,7 @@ use tiebeam_proto::chain::{GENESIS, Hash};
 /// What a segment file holds.
 #[derive(Debug)]
 pub(super) struct Scan {
-    pub(super) places: Vec<Place>,
+    pub(super) places: Vec<BlockLocation>,
     /// The hash that the first record follows.
     pub(super) previous: Hash,
     /// Index of the last record; one less than the first if there is none.
@@ -52,7 +52,7 @@ pub(super) fn scan(path: &Path, first: u64, tail: bool) -> Result<Scan, HistoryE
         if scan.places.is_empty() {
             scan.previous = header.previous;
         }
-        scan.places.push(Place { first: header.first, offset: scan.bytes });
+        scan.places.push(BlockLocation { first: header.first, offset: scan.bytes });
         scan.last = header.last();
         scan.bytes += header.file_bytes();
         newest = Some(header);

@@ -5,10 +5,10 @@
 //! a crash interrupted, and one whose index file was lost. It runs on a thread of its own.
 
 use super::HistoryError;
-use super::facts::{Facts, Subject};
-use super::outline;
-use super::sealed::{Footer, SECTIONS, Sealed, Section, Span};
-use super::segment::{Place, Segment, index_path};
+use super::block_summary;
+use super::index_fields::{IndexFields, Subject};
+use super::segment::{BlockLocation, Segment, index_path};
+use super::segment_index::{Footer, SECTIONS, Section, SegmentIndex, Span};
 use crate::durable;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -26,9 +26,9 @@ const RUN_RECORDS: usize = 512;
 /// What a file said, a damaged block, or `Interrupted` once `stop` is set.
 pub(super) fn build(
     segment: &Segment,
-    places: &[Place],
+    places: &[BlockLocation],
     stop: &AtomicBool,
-) -> Result<Sealed, HistoryError> {
+) -> Result<SegmentIndex, HistoryError> {
     let folder = segment.path.parent().unwrap_or(Path::new("."));
     let path = index_path(folder, segment.first);
     let draft = path.with_extension(format!("{:?}.tmp", std::thread::current().id()));
@@ -36,7 +36,7 @@ pub(super) fn build(
     fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
     sync_folder(folder)?;
     let bytes = segment.extent().bytes;
-    Sealed::open(&path, bytes)?
+    SegmentIndex::open(&path, bytes)?
         .ok_or_else(|| HistoryError::damaged(&path, 0, "it does not read back"))
 }
 
@@ -49,7 +49,7 @@ pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
 /// that no other one stands before ended `since_us`, as far as is known.
 pub(super) fn write(
     segment: &Segment,
-    places: &[Place],
+    places: &[BlockLocation],
     draft: &Path,
     since_us: i64,
     stop: &AtomicBool,
@@ -64,7 +64,7 @@ pub(super) fn write(
 
 fn write_draft(
     segment: &Segment,
-    places: &[Place],
+    places: &[BlockLocation],
     draft: &Path,
     since_us: i64,
     stop: &AtomicBool,
@@ -133,13 +133,13 @@ struct Tables {
 
 fn collect(
     segment: &Segment,
-    places: &[Place],
+    places: &[BlockLocation],
     stop: &AtomicBool,
     tables: &mut Tables,
     put: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
 ) -> Result<(), HistoryError> {
     let file = segment.open()?;
-    let mut run: Vec<Facts> = Vec::with_capacity(RUN_RECORDS);
+    let mut run: Vec<IndexFields> = Vec::with_capacity(RUN_RECORDS);
     let mut first = segment.first;
     for (at, place) in places.iter().enumerate() {
         if stop.load(Ordering::Relaxed) {
@@ -160,8 +160,8 @@ fn collect(
 
 impl Tables {
     /// The facts of a record; a pruned one is given the time of the one before it.
-    fn facts_of(&mut self, canonical: Option<&[u8]>) -> Facts {
-        let facts = canonical.map_or_else(|| Facts::pruned(self.newest_us), Facts::of);
+    fn facts_of(&mut self, canonical: Option<&[u8]>) -> IndexFields {
+        let facts = canonical.map_or_else(|| IndexFields::pruned(self.newest_us), IndexFields::of);
         if facts.ended > 0 {
             self.newest_us = facts.ended;
         }
@@ -170,7 +170,7 @@ impl Tables {
     }
 
     /// Adds a run and gives its outline.
-    fn take(&mut self, first: u64, run: &[Facts]) -> Vec<u8> {
+    fn take(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
         for (index, facts) in (first..).zip(run) {
             match facts.subject {
                 Subject::Job(id) => self.jobs.push((id.node, id.sequence, index)),
@@ -186,7 +186,7 @@ impl Tables {
             }
         }
         self.term(HAS_EVENT_TERMS.to_vec());
-        let outline = outline::pack(first, run.iter());
+        let outline = block_summary::pack(first, run.iter());
         self.runs.extend_from_slice(&first.to_be_bytes());
         self.runs.extend_from_slice(&self.outline_bytes.to_be_bytes());
         self.runs.extend_from_slice(&(outline.len() as u32).to_be_bytes());
@@ -199,18 +199,19 @@ impl Tables {
     fn term(&mut self, term: Vec<u8>) {
         let (last, packed) = self.terms.entry(term).or_default();
         if *last != Some(self.run_count) {
-            outline::put_int(packed, self.run_count - last.unwrap_or(0));
+            block_summary::put_int(packed, self.run_count - last.unwrap_or(0));
             *last = Some(self.run_count);
         }
     }
 
-    fn sections(&mut self, places: &[Place]) -> [(Section, Vec<u8>); SECTIONS - 1] {
-        let place =
-            |place: &Place| [place.first.to_be_bytes(), place.offset.to_be_bytes()].concat();
+    fn sections(&mut self, places: &[BlockLocation]) -> [(Section, Vec<u8>); SECTIONS - 1] {
+        let place = |place: &BlockLocation| {
+            [place.first.to_be_bytes(), place.offset.to_be_bytes()].concat()
+        };
         let mut terms = Vec::new();
         for (term, (_, packed)) in &self.terms {
-            outline::put_bytes(&mut terms, term);
-            outline::put_bytes(&mut terms, packed);
+            block_summary::put_bytes(&mut terms, term);
+            block_summary::put_bytes(&mut terms, packed);
         }
         self.revisions.sort_unstable();
         let pair = |(a, b): &(u64, u64)| [a.to_be_bytes(), b.to_be_bytes()].concat();
@@ -255,7 +256,7 @@ fn job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
 }
 
 /// The terms of a record: a letter for the field, and the value.
-fn terms(facts: &Facts) -> impl Iterator<Item = Vec<u8>> {
+fn terms(facts: &IndexFields) -> impl Iterator<Item = Vec<u8>> {
     let text = |field: u8, text: &str| (!text.is_empty()).then(|| term(field, text.as_bytes()));
     let outcome = facts.outcome.map(|outcome| term(b'o', outcome.name().as_bytes()));
     let nodes = facts.nodes.iter().map(|node| term(b'd', &node.to_be_bytes()));

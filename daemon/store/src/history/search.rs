@@ -7,14 +7,14 @@
 //! and nothing else: neither audit records nor their number. Request side: it never panics.
 
 use super::HistoryError;
-use super::facts::{Facts, JobId};
+use super::block_summary::BlockSummary;
 use super::filter::{Filter, Subjects};
-use super::index::{IndexError, outline_key};
-use super::outline::Outline;
+use super::hot_index::{IndexError, outline_key};
+use super::index_fields::{IndexFields, JobId};
 use super::query::History;
 use super::seal::{HAS_EVENT_TERMS, term};
-use super::sealed::{Sealed, runs_with};
 use super::segment::Segment;
+use super::segment_index::{SegmentIndex, runs_with};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -42,7 +42,7 @@ pub struct Page {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Found {
     /// The records' numbers and facts, newest first.
-    pub records: Vec<(u64, Facts)>,
+    pub records: Vec<(u64, IndexFields)>,
     /// The record to go on with; `None` at the end.
     pub next: Option<u64>,
 }
@@ -59,7 +59,7 @@ struct Walk<'a> {
     reads_below: u64,
     /// The next record to look at.
     next: u64,
-    found: Vec<(u64, Facts)>,
+    found: Vec<(u64, IndexFields)>,
 }
 
 /// `Break` when the page is full or its budget spent.
@@ -130,7 +130,7 @@ impl History {
         records.sort_by_key(|record| std::cmp::Reverse(record.link.index));
         let asked = walk.filter.job.as_deref().and_then(JobId::parse);
         for record in records {
-            let facts = Facts::of(&record.canonical);
+            let facts = IndexFields::of(&record.canonical);
             if (asked.is_none() || asked == facts.about())
                 && walk.look(record.link.index, &facts).is_break()
             {
@@ -196,7 +196,7 @@ impl History {
 fn walk_sealed(
     walk: &mut Walk<'_>,
     segment: &Arc<Segment>,
-    sealed: &Sealed,
+    sealed: &SegmentIndex,
 ) -> Result<Flow, HistoryError> {
     walk.budget = walk.budget.saturating_sub(4);
     if !walk.filter.may_hold(sealed.footer.times) || walk.next < segment.first {
@@ -242,7 +242,7 @@ impl Walk<'_> {
     /// Looks at the records of an outline that lie at or below the walk's place.
     fn outline(&mut self, bytes: &[u8], path: &std::path::Path) -> Result<Flow, HistoryError> {
         let wrong = || HistoryError::damaged(path, 0, "an outline of it does not read");
-        let outline = Outline::read(bytes).ok_or_else(wrong)?;
+        let outline = BlockSummary::read(bytes).ok_or_else(wrong)?;
         self.budget = self.budget.saturating_sub(4);
         if outline.first > self.next {
             return Ok(self.afford());
@@ -265,7 +265,7 @@ impl Walk<'_> {
     }
 
     /// Looks at one record, puts it on the page if it fits, and moves below it.
-    fn look(&mut self, index: u64, facts: &Facts) -> Flow {
+    fn look(&mut self, index: u64, facts: &IndexFields) -> Flow {
         if index > self.next {
             return ControlFlow::Continue(());
         }

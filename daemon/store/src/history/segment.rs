@@ -5,7 +5,7 @@
 //! table was written whole. The writer is [`super::append`].
 
 use super::block::{Block, HEADER_BYTES, Header};
-use super::sealed::Sealed;
+use super::segment_index::SegmentIndex;
 use super::{HistoryError, recover, seal};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -15,7 +15,7 @@ use tiebeam_proto::chain::Hash;
 
 /// Where a block begins, and with which record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct BlockLocation {
     pub(super) first: u64,
     pub(super) offset: u64,
 }
@@ -32,9 +32,9 @@ pub(super) struct Extent {
     /// Bytes of whole blocks.
     pub(super) bytes: u64,
     /// Every block, oldest first; empty once the segment is sealed.
-    pub(super) places: Vec<Place>,
+    pub(super) places: Vec<BlockLocation>,
     /// The index file, once the segment is sealed.
-    pub(super) sealed: Option<Arc<Sealed>>,
+    pub(super) sealed: Option<Arc<SegmentIndex>>,
 }
 
 /// A segment of the history.
@@ -83,7 +83,7 @@ impl Segment {
     }
 
     /// The index file, if the segment is sealed.
-    pub(super) fn sealed(&self) -> Option<Arc<Sealed>> {
+    pub(super) fn sealed(&self) -> Option<Arc<SegmentIndex>> {
         self.extent().sealed.clone()
     }
 
@@ -93,7 +93,7 @@ impl Segment {
     }
 
     /// Where the block with this record begins.
-    pub(super) fn place(&self, index: u64) -> Result<Option<Place>, HistoryError> {
+    pub(super) fn place(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
         {
             let extent = self.extent();
             if index < self.first || index > extent.last {
@@ -108,7 +108,7 @@ impl Segment {
     }
 
     /// Every block's place, oldest first.
-    pub(super) fn places(&self) -> Result<Vec<Place>, HistoryError> {
+    pub(super) fn places(&self) -> Result<Vec<BlockLocation>, HistoryError> {
         match self.index()? {
             Some(sealed) => sealed.places(),
             None => Ok(self.extent().places.clone()),
@@ -116,7 +116,7 @@ impl Segment {
     }
 
     /// Reads the block at this place.
-    pub(super) fn block(&self, file: &File, place: Place) -> Result<Block, HistoryError> {
+    pub(super) fn block(&self, file: &File, place: BlockLocation) -> Result<Block, HistoryError> {
         let header = self.header(file, place.offset)?;
         if header.first != place.first {
             return Err(HistoryError::damaged(&self.path, place.offset, "another block is here"));
@@ -139,7 +139,7 @@ impl Segment {
 
     /// The index file, if the segment is sealed, checked once for every bit of it. A damaged one
     /// is made again from the segment, for it is no truth of its own.
-    pub(super) fn index(&self) -> Result<Option<Arc<Sealed>>, HistoryError> {
+    pub(super) fn index(&self) -> Result<Option<Arc<SegmentIndex>>, HistoryError> {
         let Some(sealed) = self.sealed() else {
             return Ok(None);
         };

@@ -15,8 +15,8 @@ use tiebeam_proto::record::Archived;
 use tiebeam_testkit::eventually;
 
 /// Small segments, so that a few hundred records fill several.
-fn start(folder: &Folder, expected: Option<Head>) -> Start {
-    Start { segment_bytes: 9_000, ..Start::at(folder.path(), expected) }
+fn start(folder: &Folder, expected: Option<Head>) -> HistoryOptions {
+    HistoryOptions { segment_bytes: 9_000, ..HistoryOptions::at(folder.path(), expected) }
 }
 
 fn spawn(folder: &Folder) -> HistoryThread {
@@ -50,7 +50,7 @@ fn growing(count: usize) -> (Folder, Vec<Archived>) {
 fn written_in(count: usize, segment_bytes: u64) -> (Folder, Vec<Archived>) {
     let folder = Folder::new();
     let records = Maker::new().jobs(count);
-    let thread = Start { segment_bytes, ..start(&folder, None) };
+    let thread = HistoryOptions { segment_bytes, ..start(&folder, None) };
     let thread = HistoryThread::spawn(&thread).unwrap();
     archive(&thread, &records);
     settle(&thread);
@@ -95,7 +95,7 @@ fn an_index_for_which_there_is_no_room_is_done_without_until_there_is() {
     // Where its folder is to be there is something that it cannot remove.
     let place = folder.path().join("index");
     std::fs::write(&place, "in the way").unwrap();
-    let thread = HistoryThread::spawn(&Start::at(folder.path(), None)).unwrap();
+    let thread = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
     records[..20].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     thread.handle.sync_to(20).unwrap();
     let out_of_use = || thread.handle.metrics().index_out_of_use.load(Relaxed);
@@ -143,7 +143,7 @@ fn what_has_an_index_file_is_found_without_the_hot_index() {
     std::fs::remove_dir_all(&place).unwrap();
     std::fs::write(&place, "in the way").unwrap();
     // The newest segment is not full, so it has no index file.
-    let start = Start { segment_bytes: 1 << 20, ..start(&folder, None) };
+    let start = HistoryOptions { segment_bytes: 1 << 20, ..start(&folder, None) };
     let thread = HistoryThread::spawn(&start).unwrap();
     let hash = tiebeam_proto::chain::from_text(&records[399].link.this).unwrap();
     archive(&thread, &Maker(Head { index: 400, hash }).jobs(5));
@@ -207,9 +207,9 @@ fn a_record_is_found_from_the_moment_it_is_handed_over() {
     // Rows of sealed segments leave the hot index.
     let boundary = thread.history.shared.library.segments().last().unwrap().first;
     let oldest = || {
-        let (from, to) = (index::outline_key(0), index::outline_key(u64::MAX));
+        let (from, to) = (hot_index::outline_key(0), hot_index::outline_key(u64::MAX));
         let row = thread.history.on_index(|index| index.scan(&from, &to, false, 1)).unwrap().pop();
-        row.map_or(u64::MAX, |(key, _)| index::last_number(&key).unwrap())
+        row.map_or(u64::MAX, |(key, _)| hot_index::last_number(&key).unwrap())
     };
     eventually("the hot index drops its old rows", || oldest() >= boundary);
     all_here(&thread.history, &records);
@@ -352,7 +352,13 @@ impl HotIndex for Broken {
         Err(IndexError::Panicked)
     }
 
-    fn scan(&self, _: &[u8], _: &[u8], _: bool, _: usize) -> Result<Vec<index::Row>, IndexError> {
+    fn scan(
+        &self,
+        _: &[u8],
+        _: &[u8],
+        _: bool,
+        _: usize,
+    ) -> Result<Vec<hot_index::Row>, IndexError> {
         Err(IndexError::Panicked)
     }
 
@@ -365,10 +371,10 @@ impl HotIndex for Broken {
 fn a_hot_index_that_fails_at_work_is_made_again() {
     let (folder, mut maker) = (Folder::new(), Maker::new());
     // Nothing is sealed here: moving rows to an index file would find the broken one first.
-    let start = Start { segment_bytes: 1 << 20, ..start(&folder, None) };
+    let start = HistoryOptions { segment_bytes: 1 << 20, ..start(&folder, None) };
     let (thread, mut records) = (HistoryThread::spawn(&start).unwrap(), maker.jobs(60));
     archive(&thread, &records);
-    let broken = hot::Hot { index: Box::new(Broken), from: 1, rebuilt: None };
+    let broken = indexer::Indexer { index: Box::new(Broken), from: 1, rebuilt: None };
     *thread.history.shared.hot.write().unwrap() = Some(broken);
     assert!(matches!(thread.history.job("11.7"), Err(HistoryError::Index(_))));
     records.extend(maker.jobs(60));

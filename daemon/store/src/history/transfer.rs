@@ -5,30 +5,30 @@
 //! checksum, and able to carry a pruned record as its hash alone. Segments of two nodes hold the
 //! same records and not the same bytes, so what is sent is records, whatever the blocks of the
 //! sender. A parcel is bounded before it is decompressed. Who receives one verifies it
-//! ([`super::fill`]); the checksum only tells a broken transfer from a wrong peer.
+//! ([`super::backfill`]); the checksum only tells a broken transfer from a wrong peer.
 
 use super::HistoryError;
-use super::block::{Block, Body, HEADER_BYTES, Header, LEVEL};
+use super::block::{Block, HEADER_BYTES, Header, LEVEL, RecordBody};
 use super::query::History;
 use tiebeam_proto::chain::{GENESIS, Hash};
 
 /// Bytes of records in one parcel at most, but for its last record.
-pub const PARCEL_BYTES: usize = 1 << 20;
+pub const BATCH_BYTES: usize = 1 << 20;
 
-/// Bytes of records that a parcel is believed to hold: [`PARCEL_BYTES`] and the largest record,
+/// Bytes of records that a parcel is believed to hold: [`BATCH_BYTES`] and the largest record,
 /// which is a full configuration, with room.
-const PARCEL_RAW_BYTES_MAX: u32 = 32 << 20;
+const BATCH_RAW_BYTES_MAX: u32 = 32 << 20;
 
 /// The form of a parcel.
 const VERSION: u8 = 1;
 
 /// A run of records without a gap.
 #[derive(Debug)]
-pub struct Parcel(pub(super) Block);
+pub struct RecordBatch(pub(super) Block);
 
 /// Why bytes are no parcel.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ParcelError {
+pub enum RecordBatchError {
     /// The sender has none of the records that were asked for.
     #[error("it is empty")]
     Empty,
@@ -40,24 +40,24 @@ pub enum ParcelError {
     Broken(&'static str),
 }
 
-impl Parcel {
+impl RecordBatch {
     /// Reads a parcel.
     ///
     /// # Errors
-    /// [`ParcelError`].
-    pub fn decode(bytes: &[u8]) -> Result<Parcel, ParcelError> {
-        let (version, block) = bytes.split_first().ok_or(ParcelError::Empty)?;
+    /// [`RecordBatchError`].
+    pub fn decode(bytes: &[u8]) -> Result<RecordBatch, RecordBatchError> {
+        let (version, block) = bytes.split_first().ok_or(RecordBatchError::Empty)?;
         if *version != VERSION {
-            return Err(ParcelError::Version(*version));
+            return Err(RecordBatchError::Version(*version));
         }
         let (head, stored) = block
             .split_first_chunk::<HEADER_BYTES>()
-            .ok_or(ParcelError::Broken("it is cut off"))?;
-        let header = Header::read(head).ok_or(ParcelError::Broken("no block begins it"))?;
-        if header.raw_bytes > PARCEL_RAW_BYTES_MAX {
-            return Err(ParcelError::Broken("it is larger than a parcel may be"));
+            .ok_or(RecordBatchError::Broken("it is cut off"))?;
+        let header = Header::read(head).ok_or(RecordBatchError::Broken("no block begins it"))?;
+        if header.raw_bytes > BATCH_RAW_BYTES_MAX {
+            return Err(RecordBatchError::Broken("it is larger than a parcel may be"));
         }
-        Block::decode(&header, stored).map(Parcel).map_err(ParcelError::Broken)
+        Block::decode(&header, stored).map(RecordBatch).map_err(RecordBatchError::Broken)
     }
 
     /// The bytes for the wire.
@@ -88,17 +88,17 @@ impl History {
     ///
     /// # Errors
     /// Damage, or what the operating system said.
-    pub fn parcel(&self, from: u64, to: u64) -> Result<Vec<u8>, HistoryError> {
+    pub fn batch(&self, from: u64, to: u64) -> Result<Vec<u8>, HistoryError> {
         let from = from.max(self.shared.floor()).max(1);
         let (mut next, mut bytes, mut previous) = (to, 0, GENESIS);
         let mut newest_first: Vec<(Hash, Option<Vec<u8>>, Option<Hash>)> = Vec::new();
-        while next >= from && bytes < PARCEL_BYTES {
+        while next >= from && bytes < BATCH_BYTES {
             let Some(block) = self.shared.library.block(next)? else {
                 break;
             };
             let wanted = (from.max(block.first)..=next).rev();
-            for kept in wanted.filter_map(|index| block.kept(index)) {
-                if bytes >= PARCEL_BYTES {
+            for kept in wanted.filter_map(|index| block.stored_record(index)) {
+                if bytes >= BATCH_BYTES {
                     break;
                 }
                 bytes += kept.this.len() + kept.canonical.map_or(0, <[u8]>::len);
@@ -110,10 +110,10 @@ impl History {
             return Ok(Vec::new());
         }
         let records = newest_first.iter().rev().map(|(this, bytes, digest)| {
-            (*this, bytes.as_deref().map_or(Body::Pruned(*digest), Body::Whole))
+            (*this, bytes.as_deref().map_or(RecordBody::Pruned(*digest), RecordBody::Whole))
         });
-        let parcel = Parcel(Block::of(next + 1, previous, records));
-        parcel.encode().map_err(HistoryError::io("compress from", self.folder()))
+        let batch = RecordBatch(Block::of(next + 1, previous, records));
+        batch.encode().map_err(HistoryError::io("compress from", self.folder()))
     }
 }
 
@@ -121,32 +121,32 @@ impl History {
 mod tests {
     use super::*;
 
-    fn parcel() -> Parcel {
-        Parcel(Block::of(7, [9; 32], [([1; 32], Some(&b"{\"a\":1}"[..])), ([2; 32], None)]))
+    fn batch() -> RecordBatch {
+        RecordBatch(Block::of(7, [9; 32], [([1; 32], Some(&b"{\"a\":1}"[..])), ([2; 32], None)]))
     }
 
     #[test]
     fn a_parcel_comes_back_with_what_was_pruned() {
-        let parcel = Parcel::decode(&parcel().encode().unwrap()).unwrap();
-        assert_eq!((parcel.first(), parcel.last()), (7, 8));
+        let batch = RecordBatch::decode(&batch().encode().unwrap()).unwrap();
+        assert_eq!((batch.first(), batch.last()), (7, 8));
         let kept: Vec<_> =
-            parcel.0.records().map(|kept| (kept.previous[0], kept.canonical)).collect();
+            batch.0.records().map(|kept| (kept.previous[0], kept.canonical)).collect();
         assert_eq!(kept, [(9, Some(&b"{\"a\":1}"[..])), (1, None)]);
     }
 
     #[test]
     fn what_is_not_a_whole_parcel_is_refused() {
-        let whole = parcel().encode().unwrap();
-        assert_eq!(Parcel::decode(&[]).unwrap_err(), ParcelError::Empty);
-        assert_eq!(Parcel::decode(&[2, 0]).unwrap_err(), ParcelError::Version(2));
+        let whole = batch().encode().unwrap();
+        assert_eq!(RecordBatch::decode(&[]).unwrap_err(), RecordBatchError::Empty);
+        assert_eq!(RecordBatch::decode(&[2, 0]).unwrap_err(), RecordBatchError::Version(2));
         for cut in 1..whole.len() {
-            assert!(Parcel::decode(&whole[..cut]).is_err(), "{cut}");
+            assert!(RecordBatch::decode(&whole[..cut]).is_err(), "{cut}");
         }
         for bit in 8..whole.len() * 8 {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(Parcel::decode(&bytes).is_err(), "bit {bit}");
+            assert!(RecordBatch::decode(&bytes).is_err(), "bit {bit}");
         }
-        assert!(Parcel::decode(&[&whole[..], &[0]].concat()).is_err());
+        assert!(RecordBatch::decode(&[&whole[..], &[0]].concat()).is_err());
     }
 }

@@ -4,10 +4,10 @@
 //! check alike. It reports all damage that it finds, each with file and place, and goes on with
 //! the next segment; what it could not read is not counted as checked.
 
-use super::block::{Block, Kept};
+use super::block::{Block, StoredRecord};
 use super::recover;
-use super::sealed::Sealed;
 use super::segment::{Extent, Segment, index_path, segment_path};
+use super::segment_index::SegmentIndex;
 use super::{HistoryError, append};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -148,7 +148,7 @@ impl Walk {
     }
 
     /// Computes the link of a record in the second chain; says what is wrong with it.
-    fn prove(&mut self, kept: &Kept<'_>) -> Result<(), &'static str> {
+    fn prove(&mut self, kept: &StoredRecord<'_>) -> Result<(), &'static str> {
         let Proven { first, begin, last, head } = self.proven;
         if first == 0 || kept.index < first {
             return Ok(());
@@ -178,7 +178,7 @@ pub(super) fn verify_while<T>(
     hold: impl Fn() -> T,
 ) -> Result<Report, HistoryError> {
     let mut report = Report::default();
-    let firsts = append::firsts(folder)?;
+    let firsts = append::segment_starts(folder)?;
     for (nth, first) in firsts.iter().enumerate() {
         if walk.upto.is_some_and(|upto| *first > upto) {
             break;
@@ -211,7 +211,7 @@ pub(super) fn verify_while<T>(
 
 fn check_index(folder: &Path, first: u64, scan: &recover::Scan, report: &mut Report) {
     let path = index_path(folder, first);
-    let sealed = match Sealed::open(&path, scan.bytes) {
+    let sealed = match SegmentIndex::open(&path, scan.bytes) {
         Ok(Some(sealed)) => sealed,
         Ok(None) if path.exists() => {
             return report.problem(&path, "the index file does not fit its segment");

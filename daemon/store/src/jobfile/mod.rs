@@ -7,12 +7,12 @@
 //! for a job waits for a file.
 
 mod bounds;
+mod chain_file;
 mod folder;
-mod lines;
 mod projection;
-mod proofs;
+mod proof_file;
 mod render;
 
 pub use folder::Limits;
-pub use projection::{Metrics, Projection, Start};
+pub use projection::{Metrics, Projection, ProjectionOptions};
 pub use render::{of_job, of_record, unarchived};

@@ -18,10 +18,10 @@
 //! history only after that: the line of one that is gone could not name its job any more.
 
 use super::bounds::BoundsFile;
+use super::chain_file::{ChainFile, days_to};
 use super::folder::{Folder, Limits, days, files_of, remove_day};
-use super::lines::{Lines, days_to};
 use super::render;
-use crate::history::{Facts, History, HistoryError, HistoryHandle, JobId, Linked, Subject};
+use crate::history::{History, HistoryError, HistoryHandle, IndexFields, JobId, Linked, Subject};
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::fs::File;
@@ -42,7 +42,7 @@ const NICE: i32 = 10;
 const REST: u32 = 19;
 
 /// How often it looks for new records when there is nothing to do.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long it rests after an error.
 const AFTER_ERROR: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ const LINES_MARK: &str = "jobfile.lines";
 const READS_MARK: &str = "jobfile.reads";
 
 /// How to start a projection.
-pub struct Start {
+pub struct ProjectionOptions {
     /// `<data>/jobs`.
     pub folder: PathBuf,
     /// Where records come from.
@@ -127,7 +127,7 @@ impl Projection {
     ///
     /// # Errors
     /// If no thread can be started.
-    pub fn spawn(start: Start) -> io::Result<Projection> {
+    pub fn spawn(start: ProjectionOptions) -> io::Result<Projection> {
         let (metrics, ending) = (Arc::new(Metrics::default()), Arc::new(Ending::default()));
         let mine = (Arc::clone(&metrics), Arc::clone(&ending));
         let join = std::thread::Builder::new()
@@ -200,11 +200,11 @@ impl Due {
 }
 
 struct Worker<'a> {
-    start: Start,
+    start: ProjectionOptions,
     metrics: &'a Metrics,
     folder: Folder,
     bounds: BoundsFile,
-    lines: Lines,
+    lines: ChainFile,
     due: Due,
     /// The newest record that was looked at.
     known: u64,
@@ -221,7 +221,7 @@ struct Worker<'a> {
     dirty: bool,
 }
 
-fn run(start: Start, metrics: &Metrics, ending: &Ending) {
+fn run(start: ProjectionOptions, metrics: &Metrics, ending: &Ending) {
     // Refused only where the system knows no niceness; then it runs as it is.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
     let mut start = Some(start);
@@ -248,7 +248,10 @@ fn run(start: Start, metrics: &Metrics, ending: &Ending) {
 }
 
 impl<'a> Worker<'a> {
-    fn open(start: Start, metrics: &'a Metrics) -> Result<Worker<'a>, (Box<Start>, io::Error)> {
+    fn open(
+        start: ProjectionOptions,
+        metrics: &'a Metrics,
+    ) -> Result<Worker<'a>, (Box<ProjectionOptions>, io::Error)> {
         let read = |name| start.history.mark(name).unwrap_or_default();
         let (files_mark, lines_mark) = (read(FILES_MARK), read(LINES_MARK));
         let reads_mark = read(READS_MARK);
@@ -259,7 +262,7 @@ impl<'a> Worker<'a> {
                 links.into_iter().next().map(|linked| linked.link.this)
             };
             let newest = start.history.newest();
-            let lines = Lines::open(&start.folder, &days, lines_mark, newest, this)?;
+            let lines = ChainFile::open(&start.folder, &days, lines_mark, newest, this)?;
             Ok((folder, lines, days.is_empty()))
         });
         let (folder, mut lines, empty) = match opened {
@@ -302,9 +305,9 @@ impl<'a> Worker<'a> {
         if let Err(error) = self.pass_over_cut() {
             return self.failed(&error);
         }
-        let newest = self.start.history.whole_to(self.lines.upto);
+        let newest = self.start.history.contiguous_to(self.lines.upto);
         if self.awaits_proof(newest) {
-            return LOOK_EVERY;
+            return POLL_INTERVAL;
         }
         if newest > self.known {
             let dropped = self.due.add(self.known + 1, newest, self.start.limits.files as u64);
@@ -329,7 +332,7 @@ impl<'a> Worker<'a> {
             && self.lines.upto >= newest
             && self.without_reads >= self.pruned_to();
         match (idle, self.start.jobs_waiting.load(Relaxed)) {
-            (true, _) => LOOK_EVERY,
+            (true, _) => POLL_INTERVAL,
             (false, 0) => Duration::ZERO,
             (false, _) => begun.elapsed() * REST,
         }
@@ -453,7 +456,7 @@ impl<'a> Worker<'a> {
         self.write_bounds()?;
         let (links, to) = self.links(self.without_reads + 1, to)?;
         let mut removed = 0;
-        for facts in links.iter().map(Linked::facts).filter(Facts::is_read) {
+        for facts in links.iter().map(Linked::facts).filter(IndexFields::is_read) {
             let Some(id) = facts.job() else { continue };
             removed += u64::from(self.folder.remove(id, Time(facts.begun).date())?);
         }
@@ -500,8 +503,11 @@ impl<'a> Worker<'a> {
         };
         let parsed = render::value(&record.canonical);
         // A record may be nested too deep to be parsed whole.
-        let facts =
-            if parsed.is_null() { Facts::of(&record.canonical) } else { Facts::of_value(&parsed) };
+        let facts = if parsed.is_null() {
+            IndexFields::of(&record.canonical)
+        } else {
+            IndexFields::of_value(&parsed)
+        };
         match facts.subject {
             Subject::Job(id) => self.write_job(id, &parsed, &record.link, &facts),
             Subject::Addendum(id) => self.write_again(&history, id),
@@ -514,7 +520,7 @@ impl<'a> Worker<'a> {
         id: JobId,
         record: &Value,
         link: &ChainLink,
-        facts: &Facts,
+        facts: &IndexFields,
     ) -> io::Result<()> {
         let addenda = self.start.history.addenda(&id.to_string()).map_err(io_error)?;
         let path = self.folder.file(id, Time(facts.begun).date());
@@ -529,7 +535,7 @@ impl<'a> Worker<'a> {
         let Some(record) = history.job(&id.to_string()).map_err(io_error)? else {
             return Ok(());
         };
-        let facts = Facts::of(&record.canonical);
+        let facts = IndexFields::of(&record.canonical);
         if self.folder.file(id, Time(facts.begun).date()).exists() {
             self.write_job(id, &render::value(&record.canonical), &record.link, &facts)?;
         }
@@ -566,7 +572,7 @@ fn io_error(error: HistoryError) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use super::super::lines;
+    use super::super::chain_file;
     use super::*;
     use crate::history::fixture::{Folder as Scratch, Maker};
     use crate::history::{self, HistoryThread};
@@ -581,7 +587,7 @@ mod tests {
     }
 
     fn spawn(scratch: &Scratch, thread: &HistoryThread, limits: Limits) -> Projection {
-        let start = Start {
+        let start = ProjectionOptions {
             folder: scratch.path().join("jobs"),
             history: thread.history.clone(),
             handle: thread.handle.clone(),
@@ -606,7 +612,7 @@ mod tests {
     }
 
     fn open(scratch: &Scratch) -> HistoryThread {
-        HistoryThread::spawn(&history::Start::at(scratch.path(), None)).unwrap()
+        HistoryThread::spawn(&history::HistoryOptions::at(scratch.path(), None)).unwrap()
     }
 
     #[test]
@@ -782,7 +788,10 @@ mod tests {
         };
         assert!(line(&day).contains("\"kind\":\"read\",\"job\":\"11.100\""), "{}", line(&day));
         std::fs::remove_dir_all(&folder).unwrap();
-        let start = history::Start { segment_bytes: 1, ..history::Start::at(scratch.path(), None) };
+        let start = history::HistoryOptions {
+            segment_bytes: 1,
+            ..history::HistoryOptions::at(scratch.path(), None)
+        };
         let thread = HistoryThread::spawn(&start).unwrap();
         maker.jobs(1).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         thread.handle.prune_below(301);
@@ -801,7 +810,10 @@ mod tests {
     #[test]
     fn a_damaged_record_keeps_no_other_from_being_written_or_pruned() {
         let scratch = Scratch::new();
-        let start = history::Start { segment_bytes: 1, ..history::Start::at(scratch.path(), None) };
+        let start = history::HistoryOptions {
+            segment_bytes: 1,
+            ..history::HistoryOptions::at(scratch.path(), None)
+        };
         let thread = HistoryThread::spawn(&start).unwrap();
         for group in Maker::new().jobs(300).chunks(50) {
             group.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
@@ -867,7 +879,7 @@ mod tests {
             // A history that does not have them: nothing above the mark is believed.
             let opened = |newest, this: fn(u64) -> Option<String>| {
                 let days = std::slice::from_ref(&day);
-                lines::Lines::open(&folder, days, mark, newest, this).unwrap().upto
+                chain_file::ChainFile::open(&folder, days, mark, newest, this).unwrap().upto
             };
             assert_eq!(opened(mark.unwrap_or(49), |_| None), mark.unwrap_or(49));
             let projection = spawn(&scratch, &thread, limits(1000));
@@ -898,7 +910,7 @@ mod tests {
         };
         let opened = |newest| {
             let days = std::slice::from_ref(&day);
-            lines::Lines::open(&folder, days, Some(20), newest, this).unwrap().upto
+            chain_file::ChainFile::open(&folder, days, Some(20), newest, this).unwrap().upto
         };
         assert_eq!(opened(50), 50);
         assert_eq!(verify_folder(&folder).unwrap().problem_count, 0);
@@ -933,7 +945,8 @@ mod tests {
             assert_eq!(report.problem_count, 0, "{report:?}");
             (report.from, report.to, report.files)
         };
-        let start = history::Start::behind(scratches[1].path(), tiebeam_proto::chain::Head::EMPTY);
+        let start =
+            history::HistoryOptions::behind(scratches[1].path(), tiebeam_proto::chain::Head::EMPTY);
         let thread = HistoryThread::spawn(&start).unwrap();
         let archive = |thread: &HistoryThread, range: std::ops::Range<usize>| {
             for record in &records[range] {
@@ -951,14 +964,14 @@ mod tests {
         thread.stop().unwrap();
         assert_eq!(verified(), (1, 50, 50));
 
-        let start = history::Start::behind(scratches[1].path(), head(250));
+        let start = history::HistoryOptions::behind(scratches[1].path(), head(250));
         let thread = HistoryThread::spawn(&start).unwrap();
         let projection = spawn(&scratches[1], &thread, limits(120));
         archive(&thread, 250..300);
-        assert_eq!(thread.history.whole_to(50), 50);
+        assert_eq!(thread.history.contiguous_to(50), 50);
         assert_eq!(verified(), (1, 50, 50));
-        let bytes = source.history.parcel(51, 200).unwrap();
-        thread.handle.fill(&history::Parcel::decode(&bytes).unwrap()).unwrap();
+        let bytes = source.history.batch(51, 200).unwrap();
+        thread.handle.fill(&history::RecordBatch::decode(&bytes).unwrap()).unwrap();
         settle(&projection, &thread);
         let newest_first = verified();
         assert_eq!((newest_first.0, newest_first.1), (1, 300));
@@ -1021,8 +1034,8 @@ mod tests {
         let (second, third) = (text("2026/11/21"), text("2026/11/22"));
         let both = format!("{}\n{third}", second.lines().next().unwrap());
         std::fs::write(folder.join("2026/11/22/chain.jsonl"), both).unwrap();
-        assert_eq!(lines::days_to(&folder, 220).unwrap(), Vec::<PathBuf>::new());
-        assert_eq!(lines::days_to(&folder, 300).unwrap().len(), 2);
+        assert_eq!(chain_file::days_to(&folder, 220).unwrap(), Vec::<PathBuf>::new());
+        assert_eq!(chain_file::days_to(&folder, 300).unwrap().len(), 2);
         thread.stop().unwrap();
     }
 

@@ -4,10 +4,10 @@ use super::REASON;
 use serde_json::{Value, json};
 use tiebeam_proto::time::Time;
 use tiebeam_tests::{Login, Reply, TestNode};
-use tiebeamd::home::ca::{self, Authority};
-use tiebeamd::home::identity::Identity;
-use tiebeamd::home::keys::Keys;
-use tiebeamd::home::secret::Secret;
+use tiebeamd::local::ca::{self, Authority};
+use tiebeamd::local::identity::Identity;
+use tiebeamd::local::keys::Keys;
+use tiebeamd::local::secret::Secret;
 
 /// What was planted, and what came back.
 pub(super) struct Planted {

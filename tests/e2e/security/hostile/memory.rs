@@ -1,7 +1,7 @@
 //! A flood takes a bounded amount of memory, and gives it back.
 
 use super::super::principals::new_network;
-use super::{door, is_well, nested_json, node};
+use super::{endpoint, is_well, nested_json, node};
 use serde_json::json;
 use std::io::Write;
 use std::net::TcpStream;
@@ -31,7 +31,7 @@ fn resident_kib(pid: u32) -> u64 {
 }
 
 /// Bodies of a mebibyte, each another kind of burden.
-fn flood(door: &Door, login: &Login, number: usize) {
+fn flood(endpoint: &Door, login: &Login, number: usize) {
     let value = "x".repeat(1_000_000);
     let set = json!({"params": {"path": format!("app/flood/{number}"), "value": value}});
     let bodies = [
@@ -40,7 +40,7 @@ fn flood(door: &Door, login: &Login, number: usize) {
         json!(vec![json!({"jsonrpc": "2.0", "id": 1, "method": "rpc.discover"}); 100]),
         json!(vec![json!({}); 200_000]),
     ];
-    let mut wire = door.open().expect("a connection");
+    let mut wire = endpoint.open().expect("a connection");
     for body in bodies {
         let reply = wire.request("POST", "/", login, &[], body.to_string().as_bytes());
         assert!([200, 503].contains(&reply.expect("an answer").status));
@@ -63,7 +63,7 @@ fn settle(node: &TestNode, before: u64) -> u64 {
 #[test]
 fn a_flood_is_served_within_bounds_and_gives_its_memory_back() {
     let mut node = node();
-    let (door, login, pid) = (door(&node), node.admin(), node.pid());
+    let (endpoint, login, pid) = (endpoint(&node), node.admin(), node.pid());
     for _ in 0..50 {
         node.connect().call(&login, "job_exec", json!(["node_list"])).expect("a result");
     }
@@ -77,22 +77,22 @@ fn a_flood_is_served_within_bounds_and_gives_its_memory_back() {
                 std::thread::sleep(Duration::from_millis(10));
             }
         });
-        let idle: Vec<Wire> = (0..IDLE).map(|_| door.open().expect("a place")).collect();
+        let idle: Vec<Wire> = (0..IDLE).map(|_| endpoint.open().expect("a place")).collect();
         let begun: Vec<TcpStream> = (0..HANDSHAKES)
             .map(|_| {
-                let mut tcp = door.tcp().expect("a connection");
+                let mut tcp = endpoint.tcp().expect("a connection");
                 tcp.write_all(&[0x16, 3, 1]).expect("it is open");
                 tcp
             })
             .collect();
         // Another source has its own turns.
-        let mut other = door.entered_from(new_network()).open().expect("a turn");
+        let mut other = endpoint.entered_from(new_network()).open().expect("a turn");
         assert!(other.call(&login, "user_state", json!([])).is_ok());
         drop(begun);
         let floods: Vec<_> = (0..16)
             .map(|number| {
-                let (door, login) = (door.entered_from(new_network()), &login);
-                scope.spawn(move || flood(&door, login, number))
+                let (endpoint, login) = (endpoint.entered_from(new_network()), &login);
+                scope.spawn(move || flood(&endpoint, login, number))
             })
             .collect();
         floods.into_iter().for_each(|one| one.join().expect("the flood is answered"));

@@ -2,19 +2,19 @@
 //! day it is declared.
 
 use super::super::protocols::{Form, Lines, Outcome};
-use super::{POISON, door, is_well, node};
+use super::{POISON, endpoint, is_well, node};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::Type;
+use tiebeam_core::declaration::ParamType;
 use tiebeam_jobs::JOBS;
 use tiebeam_proto::Kind;
 
 /// The shapes in which a poisoned text can stand in a parameter of this type.
-fn shapes(kind: Type, text: &str) -> Vec<Value> {
+fn shapes(kind: ParamType, text: &str) -> Vec<Value> {
     match kind {
-        Type::Lines | Type::List => vec![json!([text]), json!(text), json!([[text]])],
-        Type::Dict => vec![json!({ text: text }), json!(text)],
-        Type::Nodes => vec![json!(text), json!([text])],
-        Type::Object => vec![json!(text), json!({ text: [text] })],
+        ParamType::Lines | ParamType::List => vec![json!([text]), json!(text), json!([[text]])],
+        ParamType::Dict => vec![json!({ text: text }), json!(text)],
+        ParamType::Nodes => vec![json!(text), json!([text])],
+        ParamType::Object => vec![json!(text), json!({ text: [text] })],
         _ => vec![json!(text)],
     }
 }
@@ -45,8 +45,8 @@ fn kwargs(kind: Kind, params: &Map<String, Value>) -> Value {
 #[test]
 fn poison_in_every_parameter_of_every_job() {
     let mut node = node();
-    let door = door(&node);
-    let mut lines = Lines::new(&node.admin(), || door.open());
+    let endpoint = endpoint(&node);
+    let mut lines = Lines::new(&node.admin(), || endpoint.open());
     let (mut calls, mut unclear) = (0, Vec::new());
     for job in JOBS {
         let declared = &job.declaration;
@@ -77,8 +77,8 @@ fn poison_in_every_parameter_of_every_job() {
 #[test]
 fn poison_beside_the_parameters() {
     let mut node = node();
-    let door = door(&node);
-    let mut lines = Lines::new(&node.admin(), || door.open());
+    let endpoint = endpoint(&node);
+    let mut lines = Lines::new(&node.admin(), || endpoint.open());
     let ids = [
         "",
         " 11.1",

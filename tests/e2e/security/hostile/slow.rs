@@ -1,7 +1,7 @@
 //! Clients that take their time. All of them at once, so that the test takes as long as the
 //! longest limit: 30 s for a body.
 
-use super::{door, is_well, node};
+use super::{endpoint, is_well, node};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::io::{Read, Write};
@@ -17,9 +17,9 @@ const BODY: Duration = Duration::from_secs(30);
 const EARLY: Duration = Duration::from_millis(500);
 
 /// A head that never ends, some of it at once or byte by byte.
-fn slow_head(door: &Door, by_byte: bool) {
+fn slow_head(endpoint: &Door, by_byte: bool) {
     let began = Instant::now();
-    let mut wire = door.open().expect("a connection");
+    let mut wire = endpoint.open().expect("a connection");
     let head = b"POST /rpc2 HTTP/1.1\r\nHost: n11\r\nX-Slow: ";
     wire.send_raw(head).expect("it is open");
     while by_byte && began.elapsed() < PATIENCE {
@@ -33,9 +33,9 @@ fn slow_head(door: &Door, by_byte: bool) {
 }
 
 /// A body that never ends: answered, or closed.
-fn slow_body(door: &Door, password: &str, with_login: bool) {
+fn slow_body(endpoint: &Door, password: &str, with_login: bool) {
     let began = Instant::now();
-    let mut wire = door.open().expect("a connection");
+    let mut wire = endpoint.open().expect("a connection");
     let line = match with_login {
         true => {
             format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("admin:{password}")))
@@ -53,9 +53,9 @@ fn slow_body(door: &Door, password: &str, with_login: bool) {
 }
 
 /// A handshake that never ends, or never begins.
-fn slow_handshake(door: &Door, first: &[u8]) {
+fn slow_handshake(endpoint: &Door, first: &[u8]) {
     let began = Instant::now();
-    let mut tcp = door.tcp().expect("a connection");
+    let mut tcp = endpoint.tcp().expect("a connection");
     tcp.write_all(first).expect("it is open");
     let mut rest = Vec::new();
     let ended = tcp.read_to_end(&mut rest);
@@ -68,16 +68,16 @@ fn slow_handshake(door: &Door, first: &[u8]) {
 #[test]
 fn who_is_slow_is_closed_and_who_is_not_is_served() {
     let mut node = node();
-    let door = door(&node).with_patience(PATIENCE);
+    let endpoint = endpoint(&node).with_patience(PATIENCE);
     std::thread::scope(|scope| {
-        let (node, door) = (&node, &door);
+        let (node, endpoint) = (&node, &endpoint);
         for _ in 0..4 {
-            scope.spawn(|| slow_head(door, false));
-            scope.spawn(|| slow_head(door, true));
-            scope.spawn(|| slow_body(door, &node.password, true));
-            scope.spawn(|| slow_body(door, &node.password, false));
-            scope.spawn(|| slow_handshake(door, b""));
-            scope.spawn(|| slow_handshake(door, &[0x16, 3, 1]));
+            scope.spawn(|| slow_head(endpoint, false));
+            scope.spawn(|| slow_head(endpoint, true));
+            scope.spawn(|| slow_body(endpoint, &node.password, true));
+            scope.spawn(|| slow_body(endpoint, &node.password, false));
+            scope.spawn(|| slow_handshake(endpoint, b""));
+            scope.spawn(|| slow_handshake(endpoint, &[0x16, 3, 1]));
         }
         std::thread::sleep(Duration::from_secs(1));
         let state = node.call(&node.admin(), "user_state", serde_json::json!([]));

@@ -34,7 +34,7 @@ const HIERARCHIES: [&str; 3] =
 pub struct Container {
     /// Its BMC.
     pub bmc: IpmiSim,
-    board: Option<(Sender<()>, JoinHandle<()>)>,
+    applied: Option<(Sender<()>, JoinHandle<()>)>,
     tree: Tree,
 }
 
@@ -55,10 +55,11 @@ impl Container {
         let name = format!("{}-{machine}", lab.folder.file_name().expect("a name").display());
         let (tree, bmc) = (Tree::new(&name, base), IpmiSim::start(lab, machine));
         install(lab, &tree, machine);
-        let board = Board::new(lab, &name, &tree, machine);
+        let applied = Board::new(lab, &name, &tree, machine);
         let ((plug, socket), power_file) = (mpsc::channel(), bmc.power_file.clone());
-        let thread = lab.inside(|| std::thread::spawn(move || board.follow(&power_file, &socket)));
-        Container { bmc, board: Some((plug, thread)), tree }
+        let thread =
+            lab.inside(|| std::thread::spawn(move || applied.follow(&power_file, &socket)));
+        Container { bmc, applied: Some((plug, thread)), tree }
     }
 
     /// The id of each boot so far, as the machine itself has noted it.
@@ -69,7 +70,7 @@ impl Container {
 
 impl Drop for Container {
     fn drop(&mut self) {
-        if let Some((plug, thread)) = self.board.take() {
+        if let Some((plug, thread)) = self.applied.take() {
             drop(plug);
             let _ = thread.join();
         }

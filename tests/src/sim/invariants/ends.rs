@@ -1,9 +1,9 @@
 //! Invariants of everything: at times while a run goes on, and at its end on every node.
 
-use super::super::archive::{self, Kept};
-use super::super::carry::carry_out;
+use super::super::apply::carry_out;
+use super::super::history::{self, Kept};
 use super::super::ledger::Ledger;
-use super::super::linear::Observed;
+use super::super::linearizability::Observed;
 use super::{Checked, hold, job_records};
 use memchr::memmem;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,13 +11,13 @@ use tiebeam_core::{State, snapshot as state_bytes};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, Stage};
-use tiebeam_replica::seams::mem::MemDisk;
+use tiebeam_replica::env::mem::MemDisk;
 
 /// All secrets of the simulation begin like this.
 const SECRET: &[u8] = b"canary";
 
 /// What can be looked at while the nodes run.
-pub(in super::super) fn standing<'a>(
+pub(in super::super) fn status<'a>(
     ledger: &mut Ledger,
     disks: impl Iterator<Item = &'a MemDisk>,
 ) -> Checked {
@@ -30,7 +30,7 @@ pub(in super::super) fn standing<'a>(
 /// Everything of one node, at the end: it is healed, has applied all, and its history is synced.
 pub(in super::super) fn whole(ledger: &mut Ledger, disk: &MemDisk, state: &State) -> Checked {
     secrets_are_nowhere(ledger, disk)?;
-    let (kept, head) = archive::read_all(disk);
+    let (kept, head) = history::read_all(disk);
     records_are_archived_once(ledger, &kept, head, state)?;
     let digest = state.digest();
     let first = *ledger.digest.get_or_insert(digest);
@@ -41,7 +41,7 @@ pub(in super::super) fn whole(ledger: &mut Ledger, disk: &MemDisk, state: &State
 
 /// Everything of the run, at the end. All nodes were found equal.
 pub(in super::super) fn everything_at_the_end(ledger: &mut Ledger, state: &State) -> Checked {
-    standing(ledger, std::iter::empty())?;
+    status(ledger, std::iter::empty())?;
     for (path, history) in &mut ledger.registers {
         in_order(path, history.judge())?;
     }

@@ -3,11 +3,11 @@
 
 use super::super::clients::REGISTERS;
 use super::super::ledger::{Ledger, Print};
-use super::super::linear::Written;
+use super::super::linearizability::Written;
 use super::{Checked, hold};
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
-use tiebeam_core::effect::{Answer, Effect, What};
+use tiebeam_core::effect::{ApplyResult, Effect, EventBody};
 use tiebeam_core::path::path;
 use tiebeam_core::proposal::{Body, Proposal, Submission};
 use tiebeam_core::{Path, State};
@@ -28,7 +28,7 @@ pub(in super::super) struct Applied<'a> {
     pub(in super::super) proposal: Option<&'a Proposal>,
     pub(in super::super) before: &'a State,
     pub(in super::super) after: &'a State,
-    pub(in super::super) answer: &'a Answer,
+    pub(in super::super) answer: &'a ApplyResult,
     pub(in super::super) effects: &'a [Effect],
 }
 
@@ -79,7 +79,7 @@ pub(in super::super) fn after_entry(ledger: &mut Ledger, applied: &Applied) -> C
 /// Notes a command that may start from now on.
 fn note_intent(ledger: &mut Ledger, applied: &Applied) {
     if let Some(Body::Intent(intent)) = applied.proposal.map(|proposal| &proposal.body)
-        && matches!(applied.answer, Answer::Done)
+        && matches!(applied.answer, ApplyResult::Done)
     {
         let name = (intent.job, intent.key.clone(), intent.node);
         ledger.intents.entry(name).or_insert(applied.entry.term);
@@ -119,7 +119,7 @@ fn revisions_increase_and_keep_their_hash(ledger: &mut Ledger, applied: &Applied
 
 /// 4: no job id is given twice.
 fn job_ids_are_unique(ledger: &mut Ledger, applied: &Applied) -> Checked {
-    let (Some(_), Answer::Job { id, .. }) = (applied.submission(), applied.answer) else {
+    let (Some(_), ApplyResult::Job { id, .. }) = (applied.submission(), applied.answer) else {
         return Ok(());
     };
     let new = ledger.jobs.insert(id.clone());
@@ -130,7 +130,7 @@ fn job_ids_are_unique(ledger: &mut Ledger, applied: &Applied) -> Checked {
 fn stages_never_go_back(ledger: &mut Ledger, applied: &Applied) -> Checked {
     for effect in applied.effects {
         let Effect::Event(event) = effect else { continue };
-        let What::Stage { job, stage, .. } = &event.what else { continue };
+        let EventBody::Stage { job, stage, .. } = &event.what else { continue };
         let known = ledger.stages.insert(job.to_string(), *stage);
         hold(known.is_none_or(|known| known < *stage), (5, "stages_never_go_back"), || {
             format!("{job} went from {known:?} to {stage:?}")
@@ -141,7 +141,8 @@ fn stages_never_go_back(ledger: &mut Ledger, applied: &Applied) -> Checked {
 
 /// 6: one call, repeated under its request id or not, makes one job.
 fn effects_happen_once(ledger: &mut Ledger, applied: &Applied) -> Checked {
-    let (Some(submission), Answer::Job { id, .. }) = (applied.submission(), applied.answer) else {
+    let (Some(submission), ApplyResult::Job { id, .. }) = (applied.submission(), applied.answer)
+    else {
         return Ok(());
     };
     let Some(request) = &submission.request.request_id else { return Ok(()) };
@@ -155,7 +156,7 @@ fn effects_happen_once(ledger: &mut Ledger, applied: &Applied) -> Checked {
 /// 10: what a caller was told of a cancel is what became of the job.
 fn cancels_are_definite(ledger: &mut Ledger, applied: &Applied) -> Checked {
     let name = (10, "cancels_are_definite");
-    if let (Some(Body::Cancel(cancel)), Answer::Cancel(told)) =
+    if let (Some(Body::Cancel(cancel)), ApplyResult::Cancel(told)) =
         (applied.proposal.map(|proposal| &proposal.body), applied.answer)
     {
         if cancel.late {
@@ -202,8 +203,8 @@ fn records_follow_each_other(ledger: &mut Ledger, applied: &Applied) -> Checked 
 /// 14: a job that took effect was its user's to do, in the State before it.
 fn nobody_does_what_they_may_not(applied: &Applied) -> Checked {
     let Some(submission) = applied.submission() else { return Ok(()) };
-    let Answer::Job { record: Some(record), id } = applied.answer else { return Ok(()) };
-    let may = applied.before.may(&submission.user, &submission.needs).is_ok();
+    let ApplyResult::Job { record: Some(record), id } = applied.answer else { return Ok(()) };
+    let may = applied.before.authorize(&submission.user, &submission.needs).is_ok();
     let declined = record.outcome == Some(Outcome::Declined);
     hold(may || declined, (14, "nobody_does_what_they_may_not"), || {
         format!("{} did {id} ({})", submission.user, submission.name)
@@ -241,10 +242,10 @@ fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> Checked 
     if before.members.ptr_eq(&after.members) {
         return Ok(());
     }
-    let seats = |state: &State| -> BTreeSet<(u64, bool)> {
+    let roles = |state: &State| -> BTreeSet<(u64, bool)> {
         state.members.values().map(|member| (member.raft_id, member.voter)).collect()
     };
-    let (old, new) = (seats(before), seats(after));
+    let (old, new) = (roles(before), roles(after));
     let moved: BTreeSet<u64> = old.symmetric_difference(&new).map(|(raft, _)| *raft).collect();
     let votes = new.iter().any(|(_, votes)| *votes);
     hold(moved.len() <= 1 && votes, (24, "quorum_is_not_given_away"), || {

@@ -1,6 +1,6 @@
 //! Invariants of what single nodes do: lead, answer, start commands, come back.
 
-use super::super::agent::Name;
+use super::super::agent::CommandId;
 use super::super::ledger::{Ledger, Print};
 use super::super::machine::Machine;
 use super::super::process::Process;
@@ -62,8 +62,10 @@ pub(in super::super) fn jobs_end_in_time<'a>(
 /// 7: after everything was healed, there is a master and every node has what it has.
 pub(in super::super) fn the_cluster_comes_back(machines: &[&Machine], waited_us: u64) -> Checked {
     let name = (7, "the_cluster_comes_back");
-    let applied: Vec<Option<u64>> =
-        machines.iter().map(|machine| machine.board().map(|board| board.applied)).collect();
+    let applied: Vec<Option<u64>> = machines
+        .iter()
+        .map(|machine| machine.applied_state().map(|applied_state| applied_state.applied))
+        .collect();
     let running = machines.iter().filter_map(|machine| machine.process.as_ref());
     let masters = running.clone().filter(|process| process.is_master()).count();
     let gaps = running.filter(|process| process.archive.has_gap()).count();
@@ -78,7 +80,7 @@ pub(in super::super) fn the_cluster_comes_back(machines: &[&Machine], waited_us:
 /// applied. The shim begins whatever the daemon hears afterwards; it is stopped then.
 pub(in super::super) fn commands_start_once(
     ledger: &mut Ledger,
-    name: &Name,
+    name: &CommandId,
     (node, ordered_at): (u32, u64),
     command: &Command,
 ) -> Checked {
@@ -100,7 +102,7 @@ pub(in super::super) fn commands_start_once(
 /// 8: only a command that has not started is fenced.
 pub(in super::super) fn commands_are_fenced(
     ledger: &mut Ledger,
-    name: &Name,
+    name: &CommandId,
     node: u32,
 ) -> Checked {
     let key = (name.0, name.1.clone(), node);

@@ -1,25 +1,25 @@
 //! Each invariant has a planted State or history that violates it, and one beside it that does not.
 
 use super::super::ledger::{Acknowledged, Ledger, Print};
-use super::super::linear::{Act, Observed, Seen, Written};
+use super::super::linearizability::{Act, Observed, Seen, Written};
 use super::entries::{Applied, after_entry};
 use super::*;
 use serde_json::json;
 use std::sync::Arc;
-use tiebeam_core::effect::{Answer, Effect, Event, What};
+use tiebeam_core::effect::{ApplyResult, Effect, Event, EventBody};
 use tiebeam_core::fixture::{self, state};
 use tiebeam_core::job::Command;
 use tiebeam_core::path::path;
 use tiebeam_core::proposal::{
-    Body, Cancel, Header, Needs, Plan, Proposal, RunOnce, Submission, Write,
+    Body, Cancel, Header, Plan, Proposal, RequiredRights, RunOnce, Submission, Write,
 };
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, CommandRecord, RequestFacts, Stages};
 use tiebeam_proto::{Stage, time::Time};
+use tiebeam_replica::compaction::DurableRange;
+use tiebeam_replica::env::mem::MemDisk;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::node::Halt;
-use tiebeam_replica::prefix::Held;
-use tiebeam_replica::seams::mem::MemDisk;
 use tiebeam_replica::{Entry, EntryKind};
 
 fn submission(state: &State, name: &str) -> Submission {
@@ -43,7 +43,7 @@ struct Step {
     proposal: Proposal,
     before: State,
     after: State,
-    answer: Answer,
+    answer: ApplyResult,
     effects: Vec<Effect>,
 }
 
@@ -89,7 +89,7 @@ fn number(checked: Checked) -> u32 {
 
 fn record(job: &str, outcome: Outcome) -> JobRecord {
     let made = step(&state(), change(&state(), "config_set", 1));
-    let Answer::Job { record: Some(record), .. } = made.answer else { panic!("it ended") };
+    let ApplyResult::Job { record: Some(record), .. } = made.answer else { panic!("it ended") };
     JobRecord { job: job.into(), outcome: Some(outcome), ..(*record).clone() }
 }
 
@@ -153,22 +153,22 @@ fn invariant_3_a_revision_used_twice_and_a_second_leader_are_found() {
 fn invariants_4_5_and_6_a_job_that_comes_twice_is_found() {
     let (ledger, state) = begun();
     let sound = step(&state, change(&state, "config_set", 2));
-    let spoilt = |spoil: fn(&mut Step, &mut Ledger)| {
+    let corrupt = |spoil: fn(&mut Step, &mut Ledger)| {
         let (mut ledger, mut next) = (begun().0, step(&state, change(&state, "config_set", 2)));
         spoil(&mut next, &mut ledger);
         number(next.look(&mut ledger))
     };
     assert_eq!(ledger.requests.len(), 1);
     assert_eq!(number(sound.look(&mut begun().0)), 6, "one request id, two jobs");
-    let again = spoilt(|next, _| {
-        if let Answer::Job { id, .. } = &mut next.answer {
+    let again = corrupt(|next, _| {
+        if let ApplyResult::Job { id, .. } = &mut next.answer {
             *id = "11.1".into();
         }
     });
     assert_eq!(again, 4);
-    let back = spoilt(|next, ledger| {
+    let back = corrupt(|next, ledger| {
         ledger.requests.clear();
-        let what = What::Stage {
+        let what = EventBody::Stage {
             job: Arc::from("11.1"),
             name: Arc::from("config_set"),
             user: Arc::from("admin"),
@@ -287,7 +287,7 @@ fn invariants_9_and_10_an_old_read_and_a_false_cancel_are_found() {
     let cancel = Cancel { job: 1, user: "admin".into(), time: Time(0), late: false };
     let mut told = step(&state, Body::Cancel(cancel));
     assert_eq!(number(told.look(&mut begun().0)), 0, "too late, and said so");
-    told.answer = Answer::Cancel("cancelled");
+    told.answer = ApplyResult::Cancel("cancelled");
     assert_eq!(number(told.look(&mut ledger)), 10);
 }
 
@@ -298,11 +298,11 @@ fn invariant_11_a_record_that_does_not_follow_is_found() {
     let canonical: Arc<[u8]> = Arc::from(&b"{}"[..]);
     let link = head.extend(&canonical);
     ledger.records.push(Archived { link, canonical: canonical.clone() });
-    assert_eq!(number(standing(&mut ledger, std::iter::empty())), 0);
+    assert_eq!(number(status(&mut ledger, std::iter::empty())), 0);
     let mut link = head.extend(&canonical);
     link.previous = chain::to_text(&[7; 32]);
     ledger.records.push(Archived { link, canonical });
-    assert_eq!(number(standing(&mut ledger, std::iter::empty())), 11);
+    assert_eq!(number(status(&mut ledger, std::iter::empty())), 11);
     let mut lost = begun().0;
     assert_eq!(number(everything_at_the_end(&mut lost, &begun().1)), 11, "a job has no record");
     let (mut wrong, state) = begun();
@@ -337,13 +337,14 @@ fn invariants_14_and_16_a_forbidden_job_and_a_secret_are_found() {
     ledger.requests.clear();
     let mut next = step(&state, change(&state, "config_set", 2));
     let Body::RunOnce(run) = &mut next.proposal.body else { panic!("made above") };
-    run.submission.needs = Arc::new(Needs { groups: vec!["root".into()], ..Needs::default() });
+    run.submission.needs =
+        Arc::new(RequiredRights { groups: vec!["root".into()], ..RequiredRights::default() });
     assert_eq!(number(next.look(&mut ledger)), 14);
     let (mut ledger, disk) = (begun().0, MemDisk::new());
     ledger.secrets.insert("canary-1".into());
     disk.plant("log/seg", b"....canary-1....");
-    assert_eq!(number(standing(&mut ledger, std::iter::once(&MemDisk::new()))), 0);
-    assert_eq!(number(standing(&mut ledger, std::iter::once(&disk))), 16);
+    assert_eq!(number(status(&mut ledger, std::iter::once(&MemDisk::new()))), 0);
+    assert_eq!(number(status(&mut ledger, std::iter::once(&disk))), 16);
 }
 
 #[test]
@@ -387,7 +388,7 @@ fn invariants_20_21_and_22_are_found() {
     let held = |of_2: (u64, u64)| {
         let mut ledger = Ledger::new(state());
         let all = [(1, (1, 9)), (2, of_2), (3, (1, 8)), (4, (1, 9))];
-        ledger.held = all.map(|(id, (from, to))| (id, Held { from, to })).into();
+        ledger.held = all.map(|(id, (from, to))| (id, DurableRange { from, to })).into();
         number(what_is_dropped_is_in_histories(&ledger, 1, &voters, 9))
     };
     assert_eq!(held((1, 9)), 0);

@@ -1,12 +1,12 @@
 //! The log writer's turn: groups and leaders' snapshots become durable, in their order.
 
 use super::{Batch, Halt, Process, Work, head_of};
-use crate::sim::plant::Plant;
+use crate::sim::injected_bugs::Plant;
 use tiebeam_core::snapshot as state_bytes;
-use tiebeam_replica::prefix::Place;
+use tiebeam_replica::compaction::SnapshotPosition;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
-use tiebeam_replica::{Group, Input};
+use tiebeam_replica::{Input, WriteBatch};
 
 impl Process {
     /// The log writer's turn: everything that waits. Returns the newest group written.
@@ -52,7 +52,7 @@ impl Process {
         }
     }
 
-    fn append(&mut self, group: &Group) -> Result<(), Halt> {
+    fn append(&mut self, group: &WriteBatch) -> Result<(), Halt> {
         let floor = group.reset.map_or(u64::MAX, |mark| mark.index);
         let first = group.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
         self.promised = self.promised.min(first).min(floor);
@@ -86,7 +86,7 @@ impl Process {
         }
         self.reached("install.snapshot.after")?;
         self.membership = meta.membership.clone();
-        let place = Place { index: meta.mark.index, record: state.chain.index };
+        let place = SnapshotPosition { index: meta.mark.index, record: state.chain.index };
         self.prefix.installed(place);
         self.offer(meta.clone(), body);
         Ok(Batch::Install(Box::new(state), meta.membership))

@@ -3,8 +3,8 @@
 
 use super::{Profile, Resources};
 use crate::cell::text;
-use crate::entry::Identity;
-use crate::order::System;
+use crate::entry::MachineIdentity;
+use crate::probe_protocol::System;
 
 struct Cray;
 
@@ -21,7 +21,10 @@ impl Profile for Cray {
     /// The service calls the maker "cray", and takes the model from the enclosure.
     fn describe_system(&self, resources: Resources<'_>, system: &mut System) {
         let model = text(&resources.enclosure["Model"]);
-        system.alias =
-            Some(Identity { maker: Some("cray".to_owned()), model, ..Identity::default() });
+        system.alias = Some(MachineIdentity {
+            maker: Some("cray".to_owned()),
+            model,
+            ..MachineIdentity::default()
+        });
     }
 }

@@ -5,7 +5,7 @@ use crate::cell::text;
 use crate::firmware::image::Component;
 use crate::firmware::inventory::Item;
 use crate::firmware::update_task::{Phase, Task};
-use crate::order::System;
+use crate::probe_protocol::System;
 use serde_json::{Value, json};
 
 const PCI_KEYS: [&str; 4] = ["VendorID", "DeviceID", "SubVendorID", "SubDeviceID"];

@@ -17,7 +17,7 @@ use super::image::Component;
 use super::inventory::Item;
 use super::update_task::Task;
 use crate::cell::text;
-use crate::order::System;
+use crate::probe_protocol::System;
 use serde_json::{Value, json};
 
 /// The resources by which a BMC is recognised. One that was not read is null.

@@ -1,20 +1,20 @@
 //! Taking a machine out of the scheduler before an act, and giving it back.
 
-use super::call::LONGEST_S;
-use super::machine::{ASIDE, Answer, GAVE_UP, Machine, RESTORING, Sent};
-use super::{members, rules};
+use super::device_handle::{ASIDE, Delivery, DeviceHandle, GAVE_UP, RESTORING, RequestResult};
+use super::params::LONGEST_S;
+use super::{members, preconditions};
 use crate::JobError;
 use crate::devices::survey;
 use serde::{Deserialize, Serialize};
-use tiebeam_devices::act::{DRAIN_MARK, Draining, NOT_RESPONDING, Step};
-use tiebeam_devices::cell::{Fault, Miss};
+use tiebeam_devices::act::{DRAIN_MARK, DeviceRequest, DrainRequest, NOT_RESPONDING};
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::order::{Question, Survey};
+use tiebeam_devices::probe_protocol::{Survey, SurveyKind};
 use tiebeam_devices::slurm;
 use tiebeam_proto::Outcome;
 
 /// Seconds for one `sinfo` and one `squeue`.
-const LOOK_S: u64 = 20;
+const POLL_S: u64 = 20;
 /// Seconds for which the parts of a fleet share one `sinfo`.
 const SHARED_S: u64 = 2;
 /// Times that a change is sent which is not known to have worked. A second one does no harm.
@@ -22,7 +22,7 @@ const TRIES: u32 = 3;
 
 /// A device as Slurm has it.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Seat {
+pub(crate) struct SlurmNode {
     /// The member that has Slurm's programs.
     member: u32,
     /// Slurm's name of the device.
@@ -42,7 +42,7 @@ pub(crate) struct Seat {
     pub queue_error: Option<String>,
 }
 
-impl Seat {
+impl SlurmNode {
     /// Whether jobs run there.
     pub fn has_jobs(&self) -> bool {
         // The word counts too, because `PrivateData=jobs` hides other users' jobs from `squeue`.
@@ -51,24 +51,30 @@ impl Seat {
 }
 
 /// What Slurm says of the device.
-pub(crate) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, Miss> {
+pub(crate) async fn slurm_state(
+    machine: &DeviceHandle<'_>,
+    max_age_s: u64,
+) -> Result<SlurmNode, CheckFailure> {
     let (entry, target) = (&machine.device.entry, &machine.device.target);
-    entry.scheduler.ok_or_else(|| Fault::Skipped.because("the device has no scheduler"))?;
+    entry
+        .scheduler
+        .ok_or_else(|| CheckFailureKind::Skipped.because("the device has no scheduler"))?;
     let survey = Survey {
-        question: Question::Slurm,
-        timeout_s: LOOK_S,
+        question: SurveyKind::Slurm,
+        timeout_s: POLL_S,
         max_age_s,
         counts_jobs: true,
         ..Survey::default()
     };
     let via = survey::via_slurm(&entry.members());
-    let (member, nodes) = survey::ask_any(machine.run, &via, survey).await?;
+    let (member, nodes) = survey::query_any(machine.run, &via, survey).await?;
     let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
-    let (node, found) = found.ok_or_else(|| Fault::Failed.because("Slurm has no such node"))?;
+    let (node, found) =
+        found.ok_or_else(|| CheckFailureKind::Failed.because("Slurm has no such node"))?;
     let state = found.value(&Check::Slurm).as_str().unwrap_or_default().to_owned();
     let reason = found.value(&Check::Reason).as_str().filter(|reason| *reason != NOT_RESPONDING);
     let reason = reason.filter(|_| !slurm::takes_jobs(&state));
-    Ok(Seat {
+    Ok(SlurmNode {
         member,
         node: node.clone(),
         has_reason: reason.is_some(),
@@ -81,15 +87,19 @@ pub(crate) async fn ask(machine: &Machine<'_>, max_age_s: u64) -> Result<Seat, M
 
 /// Sends a change until it is known to have worked, or to be refused.
 pub(crate) async fn change(
-    machine: &Machine<'_>,
+    machine: &DeviceHandle<'_>,
     key: &str,
-    change: Draining,
-) -> Result<Answer, JobError> {
-    let first = async { ask(machine, SHARED_S).await.map_err(|miss| JobError::Failed(miss.why)) };
-    let Seat { member, node, .. } = machine.decided("seat", first).await?;
-    let step =
-        Step::Slurm { change, node, reason: format!("{DRAIN_MARK}{}", machine.job()?.record.job) };
-    let terms = if change == Draining::Undrain { RESTORING } else { ASIDE };
+    change: DrainRequest,
+) -> Result<RequestResult, JobError> {
+    let first =
+        async { slurm_state(machine, SHARED_S).await.map_err(|miss| JobError::Failed(miss.why)) };
+    let SlurmNode { member, node, .. } = machine.memoize("seat", first).await?;
+    let step = DeviceRequest::Slurm {
+        change,
+        node,
+        reason: format!("{DRAIN_MARK}{}", machine.job()?.record.job),
+    };
+    let terms = if change == DrainRequest::Undrain { RESTORING } else { ASIDE };
     let world = machine.run.world();
     let mut nth = 1;
     loop {
@@ -97,7 +107,7 @@ pub(crate) async fn change(
             Ok(if world.node_state(member) == "online" { member } else { world.master().0 })
         };
         let answer = machine.send(&format!("{key}-{nth}"), (step.clone(), terms), actor).await?;
-        if answer.sent == Sent::All || nth == TRIES {
+        if answer.sent == Delivery::All || nth == TRIES {
             return Ok(answer);
         }
         nth += 1;
@@ -105,29 +115,34 @@ pub(crate) async fn change(
 }
 
 /// With `drain`: lets no new job begin on the machine, and waits for the others.
-pub(crate) async fn drain(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn drain(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     if !machine.run.flag("drain", false) {
         return Ok(());
     }
     let begin = async {
         // Nobody should wait days for a refusal that is certain now.
-        machine.hear(|| members::check_majority(machine, &[]).is_ok()).await;
+        machine.wait_briefly_until(|| members::check_majority(machine, &[]).is_ok()).await;
         members::check_majority(machine, &[]).and(Ok(machine.now_s()))
     };
-    let began_s = machine.decided("draining", begin).await?;
-    match change(machine, "drain", Draining::Drain).await? {
-        Answer { sent: Sent::All, .. } => {
+    let began_s = machine.memoize("draining", begin).await?;
+    match change(machine, "drain", DrainRequest::Drain).await? {
+        RequestResult { sent: Delivery::All, .. } => {
             machine
-                .decided("drained", wait(machine, began_s, &|| rules::check_permit(machine)))
+                .memoize(
+                    "drained",
+                    wait(machine, began_s, &|| preconditions::check_permit(machine)),
+                )
                 .await
         }
-        Answer { said, .. } => Err(JobError::Failed(format!("it cannot be drained: {said}"))),
+        RequestResult { said, .. } => {
+            Err(JobError::Failed(format!("it cannot be drained: {said}")))
+        }
     }
 }
 
 /// Waits for the jobs on a drained machine, for as long as `go_on` allows.
 pub(crate) async fn wait(
-    machine: &Machine<'_>,
+    machine: &DeviceHandle<'_>,
     began_s: u64,
     go_on: &(dyn Fn() -> Result<(), JobError> + Sync),
 ) -> Result<(), JobError> {
@@ -135,13 +150,15 @@ pub(crate) async fn wait(
     // A shared answer may be from before the drain.
     let mut max_age_s = 0;
     loop {
-        let state = match ask(machine, std::mem::replace(&mut max_age_s, SHARED_S)).await {
-            Ok(seat) if !seat.has_reason => {
+        let state = match slurm_state(machine, std::mem::replace(&mut max_age_s, SHARED_S)).await {
+            Ok(slurm_node) if !slurm_node.has_reason => {
                 return Err(JobError::Declined("somebody has taken its drain back".to_owned()));
             }
-            Ok(seat) if seat.has_jobs() => format!("Slurm still has jobs there ({})", seat.state),
-            Ok(Seat { queue_error: Some(why), .. }) => why,
-            Ok(_) => return machine.go_on(),
+            Ok(slurm_node) if slurm_node.has_jobs() => {
+                format!("Slurm still has jobs there ({})", slurm_node.state)
+            }
+            Ok(SlurmNode { queue_error: Some(why), .. }) => why,
+            Ok(_) => return machine.ensure_not_stopped(),
             Err(miss) => miss.why,
         };
         go_on()?;
@@ -154,7 +171,10 @@ pub(crate) async fn wait(
 }
 
 /// Takes the job's own drain back if the job ends with this error before its first request.
-pub(crate) async fn take_back(machine: &Machine<'_>, error: &JobError) -> Result<(), JobError> {
+pub(crate) async fn take_back(
+    machine: &DeviceHandle<'_>,
+    error: &JobError,
+) -> Result<(), JobError> {
     let job = machine.job()?;
     if job.has_acted()
         || job.command("drain-1").is_none()
@@ -163,26 +183,26 @@ pub(crate) async fn take_back(machine: &Machine<'_>, error: &JobError) -> Result
         return Ok(());
     }
     // No later run may act on a machine that takes jobs again.
-    machine.decided(GAVE_UP, async { Ok((error.outcome(), error.to_string())) }).await?;
-    let answer = change(machine, "undrain", Draining::Undrain).await?;
-    if answer.sent != Sent::All {
+    machine.memoize(GAVE_UP, async { Ok((error.outcome(), error.to_string())) }).await?;
+    let answer = change(machine, "undrain", DrainRequest::Undrain).await?;
+    if answer.sent != Delivery::All {
         machine.run.warn(format!("{} is still drained: {}", machine.name(), answer.said));
     }
     Ok(())
 }
 
 /// With `resume`: gives a machine that is up again back to the scheduler.
-pub(crate) async fn resume(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn resume(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     if machine.run.flag("resume", false) {
-        give_back(machine).await?;
+        undrain(machine).await?;
     }
     Ok(())
 }
 
 /// Lifts our drain. False, with a warning, if somebody else's reason keeps the machine drained.
-pub(crate) async fn give_back(machine: &Machine<'_>) -> Result<bool, JobError> {
-    let Answer { sent, said, .. } = change(machine, "resume", Draining::Resume).await?;
-    if sent != Sent::All {
+pub(crate) async fn undrain(machine: &DeviceHandle<'_>) -> Result<bool, JobError> {
+    let RequestResult { sent, said, .. } = change(machine, "resume", DrainRequest::Resume).await?;
+    if sent != Delivery::All {
         return Err(JobError::Failed(format!("it is up, but not resumed: {said}")));
     }
     let is_kept = said.starts_with(tiebeam_devices::act::REASON_KEPT);

@@ -1,8 +1,8 @@
 //! An act on many devices: a part for each, in a moving window, and the members last.
 
-use super::call::{Call, LONGEST_S};
+use super::params::{ActParams, LONGEST_S};
 use crate::batch::Batches;
-use crate::world::{Bond, Part};
+use crate::world::{ChildJob, ChildOptions};
 use crate::{JobError, Run};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
@@ -25,14 +25,14 @@ const NAMED_MAX: usize = 5;
 /// How a part ended. This is recorded, because the history may have dropped the part's own record
 /// by the time that a new master asks.
 #[derive(Serialize, Deserialize)]
-struct End {
+struct ChildResult {
     outcome: Outcome,
     output: Value,
     warnings: Vec<String>,
 }
 
-impl End {
-    fn of(name: &str, record: &JobRecord) -> End {
+impl ChildResult {
+    fn of(name: &str, record: &JobRecord) -> ChildResult {
         let outcome = record.outcome.unwrap_or(Outcome::Indeterminate);
         let mut output = json!({"result": outcome.name(), "job": record.job});
         let own = record.result.result_output.as_ref().map_or(&Value::Null, |all| &all[name]);
@@ -43,7 +43,7 @@ impl End {
             output["error"] =
                 json!(cell::line(why.strip_prefix(&format!("{name}: ")).unwrap_or(why)));
         }
-        End { outcome, output, warnings: record.result.result_warnings.clone() }
+        ChildResult { outcome, output, warnings: record.result.result_warnings.clone() }
     }
 }
 
@@ -51,7 +51,7 @@ impl End {
 /// master last: it hands its place over once.
 pub(crate) fn in_order(
     run: &Run,
-    call: &Call,
+    call: &ActParams,
     mut devices: Vec<Device>,
 ) -> (Vec<Device>, Vec<Device>) {
     let (world, state) = (run.world(), run.state());
@@ -66,17 +66,17 @@ pub(crate) fn in_order(
 
 struct Fleet<'a> {
     run: &'a Run,
-    call: &'a Call,
+    call: &'a ActParams,
     count: usize,
     failures_max: usize,
     /// In the order in which the parts ended.
-    ends: Vec<(&'a str, End)>,
+    ends: Vec<(&'a str, ChildResult)>,
 }
 
 /// Runs the parts. `chosen` is asked once for all runs: groups and permits change.
 pub(crate) async fn run(
     run: &Run,
-    call: &Call,
+    call: &ActParams,
     chosen: impl FnOnce() -> Result<Vec<Device>, RpcError>,
 ) -> Result<Value, JobError> {
     let reason = run.world().own_job().and_then(|job| job.record.reason.clone());
@@ -84,7 +84,7 @@ pub(crate) async fn run(
     let names =
         |devices: Vec<Device>| Vec::from_iter(devices.into_iter().map(|one| one.target.name));
     let order = async { Ok(<[_; 2]>::from(in_order(run, call, chosen()?)).map(names)) };
-    let [others, members] = run.decided("order", order).await?;
+    let [others, members] = run.memoize("order", order).await?;
     let count = others.len() + members.len();
     let Batches { size, mut failures_max } = Batches::of(run, count);
     if run.param("stop_after_failures").is_none() && call.restarts() && count > CAUTION.0 {
@@ -109,7 +109,7 @@ impl<'a> Fleet<'a> {
         loop {
             while live.len() < at_once
                 && self.failures() < self.failures_max
-                && self.run.to_stop().is_none()
+                && self.run.stop_reason().is_none()
                 && let Some(name) = new.next()
             {
                 live.push(part(self.run, self.call, name));
@@ -128,7 +128,7 @@ impl<'a> Fleet<'a> {
 
     fn failures(&self) -> usize {
         let has_failed =
-            |end: &End| matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate);
+            |end: &ChildResult| matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate);
         self.ends.iter().filter(|(_, end)| has_failed(end)).count()
     }
 
@@ -143,14 +143,14 @@ impl<'a> Fleet<'a> {
         let bad = Vec::from_iter(self.ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
         let with = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();
         let not_run = self.count - self.ends.len();
-        let outcome = match self.run.to_stop() {
+        let outcome = match self.run.stop_reason() {
             _ if bad.is_empty() && not_run == 0 => return Ok(output),
             _ if with(Outcome::Indeterminate) > 0 => Outcome::Indeterminate,
             Some(stop) => stop.outcome(),
             None if with(Outcome::Declined) == self.count => Outcome::Declined,
             None => Outcome::Failed,
         };
-        let line = |(name, end): &&(&str, End)| {
+        let line = |(name, end): &&(&str, ChildResult)| {
             format!("{name}: {}", end.output["error"].as_str().unwrap_or_default())
         };
         let mut lines = Vec::from_iter(bad.iter().take(NAMED_MAX).map(line));
@@ -174,29 +174,33 @@ fn end_key(name: &str) -> String {
 }
 
 /// The same call for one device, as a job of its own.
-async fn part<'a>(run: &Run, call: &Call, name: &'a str) -> Result<(&'a str, End), JobError> {
+async fn part<'a>(
+    run: &Run,
+    call: &ActParams,
+    name: &'a str,
+) -> Result<(&'a str, ChildResult), JobError> {
     let mut params = run.params().clone();
     params.retain(|key, _| !["batch", "stop_after_failures"].contains(&key.as_str()));
     params.insert("devices".to_owned(), json!([name]));
-    let part = Part {
+    let part = ChildJob {
         job: call.job,
         params,
         key: name.to_owned(),
         deadline_s: LONGEST_S,
-        bond: Bond::default(),
+        child_options: ChildOptions::default(),
     };
     let (term, world) = (run.world().master().1, run.world());
     let end = async {
         world.record(&begun_key(name), Value::Null).await?;
-        match world.part(part).await {
-            Ok(record) => Ok(End::of(name, &record)),
+        match world.run_child(part).await {
+            Ok(record) => Ok(ChildResult::of(name, &record)),
             // The part may run all the same, and the next master finds it.
             Err(error) if world.master().1 != term => Err(error),
             Err(error) => {
                 let output = json!({"result": error.outcome().name(), "error": error.to_string()});
-                Ok(End { outcome: error.outcome(), output, warnings: Vec::new() })
+                Ok(ChildResult { outcome: error.outcome(), output, warnings: Vec::new() })
             }
         }
     };
-    Ok((name, run.decided(&end_key(name), end).await?))
+    Ok((name, run.memoize(&end_key(name), end).await?))
 }

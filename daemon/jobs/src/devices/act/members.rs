@@ -1,7 +1,7 @@
 //! Devices that are members of this cluster: one at a time, and never below a majority.
 
-use super::call::Verb;
-use super::machine::Machine;
+use super::device_handle::DeviceHandle;
+use super::params::Verb;
 use crate::JobError;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use tiebeam_core::State;
 use tiebeam_core::lock::Lock;
 use tiebeam_devices::address::Address;
 use tiebeam_devices::entry::Device;
-use tiebeam_devices::order::Finding;
+use tiebeam_devices::probe_protocol::DeviceReport;
 use tiebeam_devices::select::texts;
 
 /// Seconds for which the lock `nodes` is waited for; most holders have it for milliseconds.
@@ -18,14 +18,14 @@ const TURN_S: u64 = 60;
 const STEADY_S: u64 = 5;
 
 /// The member that this act may take down.
-pub(crate) fn at_stake(machine: &Machine<'_>) -> Option<u32> {
-    let is_member = |node: &u32| machine.run.world().newest().members.contains_key(node);
+pub(crate) fn at_stake(machine: &DeviceHandle<'_>) -> Option<u32> {
+    let is_member = |node: &u32| machine.run.world().latest_state().members.contains_key(node);
     machine.device.entry.node.filter(|_| machine.call.disturbs()).filter(is_member)
 }
 
 /// Declines a member whose entry does not say so: a forgotten field must not cost the majority.
-pub(crate) fn check_named(machine: &Machine<'_>, seen: &Finding) -> Result<(), JobError> {
-    let (state, named) = (machine.run.world().newest(), machine.device.entry.node);
+pub(crate) fn check_named(machine: &DeviceHandle<'_>, seen: &DeviceReport) -> Result<(), JobError> {
+    let (state, named) = (machine.run.world().latest_state(), machine.device.entry.node);
     for node in state.members.keys().filter(|node| Some(**node) != named && machine.call.disturbs())
     {
         let member = state.config.value(&State::node_path(*node)).unwrap_or_default();
@@ -42,7 +42,7 @@ pub(crate) fn check_named(machine: &Machine<'_>, seen: &Finding) -> Result<(), J
 /// What a device has in common with a member's entry, or with the machine that the member reports.
 fn sign_of(
     device: &Device,
-    seen: &Finding,
+    seen: &DeviceReport,
     member: &Value,
     machine: &Value,
 ) -> Option<&'static str> {
@@ -62,9 +62,9 @@ fn sign_of(
 }
 
 /// Declines unless the other voters are a majority of all. `gone` are counted as away.
-pub(crate) fn check_majority(machine: &Machine<'_>, gone: &[u32]) -> Result<(), JobError> {
+pub(crate) fn check_majority(machine: &DeviceHandle<'_>, gone: &[u32]) -> Result<(), JobError> {
     let world = machine.run.world();
-    let state = world.newest();
+    let state = world.latest_state();
     let voters: Vec<u32> = state.voters().map(|(node, _)| node).collect();
     let Some(own) = at_stake(machine).filter(|node| voters.contains(node)) else { return Ok(()) };
     let unsure = state.acts.values().flatten().filter_map(|act| act.endangers(world.clock_us()));
@@ -89,22 +89,22 @@ pub(crate) fn check_majority(machine: &Machine<'_>, gone: &[u32]) -> Result<(), 
 }
 
 /// As [`check_majority`], but only voters count that speak from now on.
-pub(crate) async fn hear_majority(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn confirm_majority(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let (world, since_us) = (machine.run.world(), machine.run.world().clock_us());
     let check = || {
-        let state = world.newest();
+        let state = world.latest_state();
         let voters = state.voters().map(|(node, _)| node);
         check_majority(
             machine,
-            &Vec::from_iter(voters.filter(|node| !world.is_heard_since(*node, since_us))),
+            &Vec::from_iter(voters.filter(|node| !world.seen_since(*node, since_us))),
         )
     };
-    machine.hear(|| check().is_ok()).await;
-    machine.go_on().and(check())
+    machine.wait_briefly_until(|| check().is_ok()).await;
+    machine.ensure_not_stopped().and(check())
 }
 
 /// Takes the lock `nodes`, and hands the master's place over if the device has it.
-pub(crate) async fn take_turn(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn take_turn(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     if at_stake(machine).is_none() {
         return Ok(());
     }
@@ -115,27 +115,27 @@ pub(crate) async fn take_turn(machine: &Machine<'_>) -> Result<(), JobError> {
             let why = "it is a member, and the lock `nodes` is taken; see lock_list";
             return Err(JobError::Declined(why.to_owned()));
         }
-        match world.newest().locks_held.conflicts(&lock) {
+        match world.latest_state().locks_held.conflicts(&lock) {
             true => machine.pause(began_s).await?,
             false => world.acquire(lock[0].clone()).await?,
         }
     }
-    hear_majority(machine).await?;
-    leave_office(machine).await
+    confirm_majority(machine).await?;
+    step_down(machine).await
 }
 
 /// Hands the master's place over if the device has it.
-pub(crate) async fn leave_office(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn step_down(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let world = machine.run.world();
     if at_stake(machine) == Some(world.master().0) {
-        world.hand_over(&[]).await?;
+        world.transfer_leadership(&[]).await?;
         return Err(JobError::Indeterminate("the job goes on on the new master".to_owned()));
     }
     Ok(())
 }
 
 /// Keeps the lock until the master sees the member as the act has left it: ready again, or gone.
-pub(crate) async fn settle(machine: &Machine<'_>) -> Result<(), JobError> {
+pub(crate) async fn await_member_state(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let has_acted = machine.job()?.has_acted();
     let Some(node) = at_stake(machine).filter(|_| has_acted) else { return Ok(()) };
     let (world, is_off) = (machine.run.world(), matches!(machine.call.verb, Verb::Switch(_)));
@@ -158,5 +158,5 @@ pub(crate) async fn settle(machine: &Machine<'_>) -> Result<(), JobError> {
         }
         Ok(())
     };
-    machine.decided("settled", wait).await
+    machine.memoize("settled", wait).await
 }

@@ -7,42 +7,42 @@
 //! A new master runs the function again from its start, perhaps in a newer version. Every look that
 //! decides something is therefore recorded, and the keys of records and commands are a format.
 
-pub(super) mod call;
-pub(super) mod drain;
-pub(super) mod fleet;
-pub(super) mod machine;
-pub(super) mod members;
+pub(crate) mod device_handle;
+pub(crate) mod drain;
+pub(crate) mod fleet;
+pub(crate) mod members;
+pub(crate) mod params;
+mod power;
+pub(crate) mod preconditions;
 mod preview;
 mod program;
 mod restart;
-pub(super) mod rules;
-mod switch;
 
-pub(super) use rules::too_often;
+pub(crate) use preconditions::too_often;
 
-use super::{given, rights};
+use super::{params as device_params, rights};
 use crate::{JobError, Run};
-use call::{Call, Verb};
-use machine::Machine;
+use device_handle::DeviceHandle;
+use params::{ActParams, Verb};
 use serde_json::{Value, json};
 use tiebeam_devices::registry::Registry;
 use tiebeam_proto::Outcome;
 
 /// The function of all three jobs.
-pub(super) async fn run(run: Run) -> Result<Value, JobError> {
-    let (state, call) = (run.state(), Call::read(run.params())?);
-    let chosen = || given::devices(&rights::visible(&state, run.principal()), run.params());
+pub(crate) async fn run(run: Run) -> Result<Value, JobError> {
+    let (state, call) = (run.state(), ActParams::read(run.params())?);
+    let chosen = || device_params::devices(&rights::visible(&state, run.principal()), run.params());
     if run.is_preview() {
         return preview::of(&run, &call, chosen()?).await;
     }
-    if !call::is_one(run.params()) {
+    if !params::is_one(run.params()) {
         return fleet::run(&run, &call, chosen).await;
     }
     let registry = Registry::of(&state.config);
-    let device = given::devices(&registry, run.params())?.pop();
+    let device = device_params::devices(&registry, run.params())?.pop();
     let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
     let registry = registry.around(&device);
-    let machine = Machine::new(&run, &registry, &call, &device);
+    let machine = DeviceHandle::new(&run, &registry, &call, &device);
     let mut told = json!({});
     let ended = carry_out(&machine, &mut told).await;
     let outcome = match ended.as_ref().map_err(JobError::outcome) {
@@ -60,12 +60,12 @@ pub(super) async fn run(run: Run) -> Result<Value, JobError> {
 }
 
 /// One device from its rules to its return into service. `told` gathers the job's output.
-async fn carry_out(machine: &Machine<'_>, told: &mut Value) -> Result<(), JobError> {
-    rules::admit(machine).await?;
+async fn carry_out(machine: &DeviceHandle<'_>, told: &mut Value) -> Result<(), JobError> {
+    preconditions::admit(machine).await?;
     let acted = async {
         drain::drain(machine).await?;
         match &machine.call.verb {
-            Verb::Switch(to) => switch::to(machine, *to, told).await,
+            Verb::Switch(to) => power::to(machine, *to, told).await,
             Verb::Restart(_) => restart::climb(machine, told).await,
             Verb::Run(name) => program::run(machine, name, told).await,
         }
@@ -73,6 +73,6 @@ async fn carry_out(machine: &Machine<'_>, told: &mut Value) -> Result<(), JobErr
     if let Err(error) = Box::pin(acted).await {
         return drain::take_back(machine, &error).await.and(Err(error));
     }
-    members::settle(machine).await?;
+    members::await_member_state(machine).await?;
     drain::resume(machine).await
 }

@@ -1,21 +1,26 @@
 //! The dry run of an act: one line for each device, from looks alone.
 
-use super::call::{Call, Verb};
-use super::machine::Machine;
-use super::{fleet, members, rules};
+use super::device_handle::DeviceHandle;
+use super::params::{ActParams, Verb};
+use super::{fleet, members, preconditions};
 use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};
 use tiebeam_devices::entry::Device;
+use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_devices::registry::Registry;
 use tiebeam_devices::rung::Rung;
-use tiebeam_devices::sight::Sight;
 
 /// The lines by device.
-pub(super) async fn of(run: &Run, call: &Call, devices: Vec<Device>) -> Result<Value, JobError> {
+pub(super) async fn of(
+    run: &Run,
+    call: &ActParams,
+    devices: Vec<Device>,
+) -> Result<Value, JobError> {
     let registry = Registry::of(&run.state().config);
     let (others, last) = fleet::in_order(run, call, devices);
-    let machines = others.iter().chain(&last).map(|one| Machine::new(run, &registry, call, one));
+    let machines =
+        others.iter().chain(&last).map(|one| DeviceHandle::new(run, &registry, call, one));
     let (machines, mut lines, mut gone) = (Vec::from_iter(machines), Map::new(), Vec::new());
     for machines in machines.chunks(fleet::AT_ONCE_MAX) {
         let mut asked = Vec::new();
@@ -23,7 +28,7 @@ pub(super) async fn of(run: &Run, call: &Call, devices: Vec<Device>) -> Result<V
             asked.push(steps(machine));
         }
         for (machine, steps) in machines.iter().zip(join_all(asked).await) {
-            machine.go_on()?;
+            machine.ensure_not_stopped()?;
             let steps = members::check_majority(machine, &gone).and(steps);
             // A member that is switched off does not come back before the next one's turn.
             let stays_away = steps.is_ok() && matches!(call.verb, Verb::Switch(_));
@@ -35,17 +40,17 @@ pub(super) async fn of(run: &Run, call: &Call, devices: Vec<Device>) -> Result<V
     Ok(lines.into())
 }
 
-async fn steps(machine: &Machine<'_>) -> Result<String, JobError> {
-    let Machine { run, call, .. } = machine;
-    if let Some(why) = run.world().newest().taken(machine.name()) {
+async fn steps(machine: &DeviceHandle<'_>) -> Result<String, JobError> {
+    let DeviceHandle { run, call, .. } = machine;
+    if let Some(why) = run.world().latest_state().taken(machine.name()) {
         return Err(JobError::Declined(why));
     }
-    let (system, seen) = try_join(rules::check(machine), machine.sight()).await?;
+    let (system, seen) = try_join(preconditions::check(machine), machine.status()).await?;
     let at_work =
         system.updating.or(system.starting).filter(|_| call.disturbs() && !call.is_forced);
     let act = match &call.verb {
-        Verb::Switch(to) if seen.has_power(to.word()) => {
-            format!("nothing: the power is {}", to.word())
+        Verb::Switch(to) if seen.has_power(to.as_str()) => {
+            format!("nothing: the power is {}", to.as_str())
         }
         Verb::Switch(_) => format!("{} by its BMC", call.word),
         Verb::Run(program) => format!("run {program}"),
@@ -61,7 +66,10 @@ async fn steps(machine: &Machine<'_>) -> Result<String, JobError> {
     Ok(Vec::from_iter(steps.into_iter().flatten()).join("; "))
 }
 
-fn ladder(Machine { registry, call, device, .. }: &Machine<'_>, seen: &Sight) -> String {
+fn ladder(
+    DeviceHandle { registry, call, device, .. }: &DeviceHandle<'_>,
+    seen: &MachineStatus,
+) -> String {
     let mut then = "";
     let words = |rung: Rung| match rung.step(registry, device, seen) {
         Ok(_) => format!("{}{}", std::mem::replace(&mut then, "then "), rung.describe(device)),

@@ -1,21 +1,21 @@
 //! Running a site's program for a device, and pinning the host key that a new installation brings.
 
-use super::machine::{Machine, REQUEST, Sent};
-use super::rules;
+use super::device_handle::{Delivery, DeviceHandle, REQUEST};
+use super::preconditions;
 use crate::JobError;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::act::Terms;
+use tiebeam_core::act::RequestPolicy;
 use tiebeam_core::path::path;
-use tiebeam_devices::act::Step;
-use tiebeam_devices::order::Question;
+use tiebeam_devices::act::DeviceRequest;
+use tiebeam_devices::probe_protocol::SurveyKind;
 
 /// Bytes of the output that the result has; the record has more.
 const OUTPUT_BYTES: usize = 2000;
 
 /// The act of `device_run`.
 pub(super) async fn run(
-    machine: &Machine<'_>,
+    machine: &DeviceHandle<'_>,
     name: &str,
     told: &mut Value,
 ) -> Result<(), JobError> {
@@ -23,27 +23,29 @@ pub(super) async fn run(
     let rekeys = program.rekeys && machine.device.target.ssh.is_some();
     let mut boot = None;
     if rekeys {
-        boot = machine.decided("sight", machine.sight()).await?.boot;
+        boot = machine.memoize("sight", machine.status()).await?.boot;
     }
     // Nobody knows what a program has set in motion, so its end is never taken for granted.
-    let request =
-        (Step::Program { program, words: BTreeMap::new() }, Terms { expires: false, ..REQUEST });
-    let answer = machine.send("run", request, rules::gate(machine)).await?;
+    let request = (
+        DeviceRequest::Program { program, words: BTreeMap::new() },
+        RequestPolicy { expires: false, ..REQUEST },
+    );
+    let answer = machine.send("run", request, preconditions::gate(machine)).await?;
     let start = answer.output.floor_char_boundary(answer.output.len().saturating_sub(OUTPUT_BYTES));
     *told = json!({"by": name, "output": answer.output[start..]});
     match answer.sent {
-        Sent::All if rekeys => repin(machine, boot).await,
-        Sent::All => Ok(()),
-        Sent::InDoubt => Err(JobError::Indeterminate(answer.said)),
-        Sent::Nothing | Sent::Some => Err(JobError::Failed(answer.said)),
+        Delivery::All if rekeys => repin(machine, boot).await,
+        Delivery::All => Ok(()),
+        Delivery::InDoubt => Err(JobError::Indeterminate(answer.said)),
+        Delivery::Nothing | Delivery::Some => Err(JobError::Failed(answer.said)),
     }
 }
 
-async fn repin(machine: &Machine<'_>, boot: Option<String>) -> Result<(), JobError> {
+async fn repin(machine: &DeviceHandle<'_>, boot: Option<String>) -> Result<(), JobError> {
     let began_s = machine.mark("rekeying").await?;
-    let key = machine.decided("host-key", new_key(machine, boot, began_s)).await?;
+    let key = machine.memoize("host-key", new_key(machine, boot, began_s)).await?;
     let is_registered =
-        machine.run.world().newest().config.at(&["devices", machine.name()]).is_some();
+        machine.run.world().latest_state().config.at(&["devices", machine.name()]).is_some();
     match key.filter(|_| is_registered) {
         Some(key) => {
             machine.run.set(&path(&["devices", machine.name(), "pins", "ssh"]), json!(key))?
@@ -55,20 +57,20 @@ async fn repin(machine: &Machine<'_>, boot: Option<String>) -> Result<(), JobErr
 
 /// The first host key other than the pinned one; `None` if the machine restarts with its old key.
 async fn new_key(
-    machine: &Machine<'_>,
+    machine: &DeviceHandle<'_>,
     boot: Option<String>,
     began_s: u64,
 ) -> Result<Option<String>, JobError> {
     let mut stranger = machine.device.clone();
     stranger.target.bmc = None;
     let old = stranger.target.pins.ssh.take();
-    let unpinned = Machine::new(machine.run, machine.registry, machine.call, &stranger);
+    let unpinned = DeviceHandle::new(machine.run, machine.registry, machine.call, &stranger);
     loop {
-        let key = unpinned.look(Question::Trust, &[]).await?.pins.ssh;
+        let key = unpinned.poll(SurveyKind::Trust, &[]).await?.pins.ssh;
         if key.is_some() && key != old {
             return Ok(key);
         }
-        let now = machine.sight().await?.boot;
+        let now = machine.status().await?.boot;
         if now.is_some() && now != boot || machine.now_s() >= began_s + machine.device.entry.up_s()
         {
             return Ok(None);

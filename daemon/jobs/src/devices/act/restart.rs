@@ -1,44 +1,44 @@
 //! Climbing the ladder: a look, a request, and a watch for each rung, until the machine is back.
 
-use super::machine::{ASIDE, Machine, REQUEST, RESTORING, Sent};
-use super::{members, rules, switch};
+use super::device_handle::{ASIDE, Delivery, DeviceHandle, REQUEST, RESTORING};
+use super::{members, power, preconditions};
 use crate::JobError;
 use serde_json::{Value, json};
-use tiebeam_devices::act::{Power, Step};
+use tiebeam_devices::act::{DeviceRequest, Power};
+use tiebeam_devices::machine_status::{self, MachineStatus};
+use tiebeam_devices::restart_watch::{RestartOutcome, RestartWatch};
 use tiebeam_devices::rung::Rung;
-use tiebeam_devices::sight::{self, Sight};
-use tiebeam_devices::watch::{Verdict, Watch};
 
 /// A rung whose request may have reached the machine.
 struct Attempt {
     rung: Rung,
     /// What its records' and commands' keys begin with.
     key: String,
-    before: Sight,
-    step: Step,
-    sent: Sent,
+    before: MachineStatus,
+    step: DeviceRequest,
+    sent: Delivery,
     /// Cluster time of the intent.
     began_s: u64,
 }
 
 /// A verdict, the look that it rests on, and the cluster time of that look.
-type Watched = (Verdict, Sight, u64);
+type Watched = (RestartOutcome, MachineStatus, u64);
 
 struct Climb<'a> {
-    machine: &'a Machine<'a>,
+    machine: &'a DeviceHandle<'a>,
     told: &'a mut Value,
     /// One line for each rung that did not work.
     lines: Vec<String>,
     /// The newest look.
-    seen: Sight,
+    seen: MachineStatus,
     last: Option<Attempt>,
     /// Whether the job has cut the power, and nothing has shown it on since.
     is_left_off: bool,
 }
 
 /// The act of `device_reboot`, and of `device_power` with reset or cycle.
-pub(super) async fn climb(machine: &Machine<'_>, told: &mut Value) -> Result<(), JobError> {
-    let seen = machine.decided("sight", look_when_quiet(machine)).await?;
+pub(super) async fn climb(machine: &DeviceHandle<'_>, told: &mut Value) -> Result<(), JobError> {
+    let seen = machine.memoize("sight", look_when_quiet(machine)).await?;
     let mut climb =
         Climb { machine, told, lines: Vec::new(), seen, last: None, is_left_off: false };
     let ended = climb.all_rungs().await;
@@ -52,12 +52,12 @@ pub(super) async fn climb(machine: &Machine<'_>, told: &mut Value) -> Result<(),
 }
 
 /// The look comes after every long wait: the machine may have come up meanwhile.
-async fn look_when_quiet(machine: &Machine<'_>) -> Result<Sight, JobError> {
-    rules::wait_for_bmc(machine).await?;
+async fn look_when_quiet(machine: &DeviceHandle<'_>) -> Result<MachineStatus, JobError> {
+    preconditions::wait_for_bmc(machine).await?;
     if !machine.job()?.has_acted() {
         members::take_turn(machine).await?;
     }
-    Ok(Sight::of(&machine.sure_look(&sight::CHECKS).await?))
+    Ok(MachineStatus::of(&machine.poll_until_reachable(&machine_status::CHECKS).await?))
 }
 
 impl Climb<'_> {
@@ -93,8 +93,9 @@ impl Climb<'_> {
     async fn is_back_late(&mut self, key: &str) -> Result<bool, JobError> {
         let (machine, Some(last)) = (self.machine, &self.last) else { return Ok(false) };
         let look = async { Ok((look_when_quiet(machine).await?, machine.now_s())) };
-        let (seen, at_s) = machine.decided(&format!("{key}-sight"), look).await?;
-        let is_back = last.resume_watch(machine, at_s).see(&seen, 0) == Some(Verdict::Up);
+        let (seen, at_s) = machine.memoize(&format!("{key}-sight"), look).await?;
+        let is_back =
+            last.resume_watch(machine, at_s).observe(&seen, 0) == Some(RestartOutcome::Up);
         if is_back {
             *self.told = last.result(machine, at_s);
         }
@@ -113,8 +114,9 @@ impl Climb<'_> {
             .run
             .world()
             .progress(0, &format!("{}: {}", machine.name(), rung.describe(machine.device)));
-        let answer = machine.send(&key, (step.clone(), REQUEST), rules::gate(machine)).await?;
-        if answer.sent == Sent::Nothing {
+        let answer =
+            machine.send(&key, (step.clone(), REQUEST), preconditions::gate(machine)).await?;
+        if answer.sent == Delivery::Nothing {
             return Ok(self.note(rung, &answer.said));
         }
         let expires_us = machine.job()?.command(&key).map_or(0, |command| command.deadline_us);
@@ -124,14 +126,16 @@ impl Climb<'_> {
         let (verdict, seen, at_s) = self.follow(&attempt).await?;
         let entry = &machine.device.entry;
         let why = match (verdict, &seen.login) {
-            (Verdict::Up, _) => {
+            (RestartOutcome::Up, _) => {
                 *self.told = attempt.result(machine, at_s);
                 return Ok(true);
             }
-            (Verdict::Off, _) => "the power stays off".to_owned(),
-            (Verdict::NotDown, _) => format!("not down within {} s", entry.down_s()),
-            (Verdict::NotUp, Err(miss)) if seen.denies() => format!("it answers, but {}", miss.why),
-            (Verdict::NotUp, _) => format!("not up within {} s", entry.up_s()),
+            (RestartOutcome::Off, _) => "the power stays off".to_owned(),
+            (RestartOutcome::NotDown, _) => format!("not down within {} s", entry.down_s()),
+            (RestartOutcome::NotUp, Err(miss)) if seen.denies() => {
+                format!("it answers, but {}", miss.why)
+            }
+            (RestartOutcome::NotUp, _) => format!("not up within {} s", entry.up_s()),
         };
         self.note(&attempt.rung, &format!("{why} ({})", answer.said));
         (self.seen, self.last) = (seen, Some(attempt));
@@ -147,23 +151,24 @@ impl Climb<'_> {
     /// Watches the machine, and gives it the power back that a cycle has not given back.
     async fn follow(&mut self, attempt: &Attempt) -> Result<Watched, JobError> {
         let (machine, key) = (self.machine, &attempt.key);
-        let Step::Cycle { feeds, .. } = &attempt.step else {
+        let DeviceRequest::Cycle { feeds, .. } = &attempt.step else {
             return attempt.watch(machine, 1).await;
         };
-        self.is_left_off = attempt.sent != Sent::All;
+        self.is_left_off = attempt.sent != Delivery::All;
         if self.is_left_off && !feeds.is_empty() {
             self.is_left_off =
-                !self.restore(&format!("{key}-feed"), Step::Feed(feeds.clone())).await?;
+                !self.restore(&format!("{key}-feed"), DeviceRequest::Feed(feeds.clone())).await?;
         }
         let mut watched = attempt.watch(machine, 1).await;
         let may_be_off = self.is_left_off || !feeds.is_empty();
-        if let Ok((Verdict::Off, ..)) = watched {
+        if let Ok((RestartOutcome::Off, ..)) = watched {
             self.is_left_off = true;
-            switch::back_on(machine, key).await?;
+            power::back_on(machine, key).await?;
             watched = attempt.watch(machine, 2).await;
         } else if watched.is_err() && may_be_off && machine.device.target.bmc.is_some() {
             // A job that is to stop gets no more looks, and "on" harms no running machine.
-            self.is_left_off = !self.restore(&format!("{key}-on"), Step::Power(Power::On)).await?;
+            self.is_left_off =
+                !self.restore(&format!("{key}-on"), DeviceRequest::Power(Power::On)).await?;
         }
         if watched.as_ref().is_ok_and(|(_, seen, _)| seen.has_power("on") || seen.answers()) {
             self.is_left_off = false;
@@ -171,22 +176,25 @@ impl Climb<'_> {
         watched
     }
 
-    async fn restore(&self, key: &str, step: Step) -> Result<bool, JobError> {
-        Ok(self.machine.send(key, (step, RESTORING), self.machine.actor()).await?.sent == Sent::All)
+    async fn restore(&self, key: &str, step: DeviceRequest) -> Result<bool, JobError> {
+        Ok(self.machine.send(key, (step, RESTORING), self.machine.sending_member()).await?.sent
+            == Delivery::All)
     }
 
     async fn tell(&mut self, error: &str) -> Result<(), JobError> {
         let machine = self.machine;
-        let Ok(Step::Program { program, .. }) =
+        let Ok(DeviceRequest::Program { program, .. }) =
             Rung::Tell.step(machine.registry, machine.device, &self.seen)
         else {
             return Ok(());
         };
-        let step =
-            Step::Program { program, words: [("error".to_owned(), error.to_owned())].into() };
+        let step = DeviceRequest::Program {
+            program,
+            words: [("error".to_owned(), error.to_owned())].into(),
+        };
         let master = async { Ok(machine.run.world().master().0) };
         let answer = machine.send("tell", (step, ASIDE), master).await?;
-        self.note(&Rung::Tell, if answer.sent == Sent::All { "done" } else { &answer.said });
+        self.note(&Rung::Tell, if answer.sent == Delivery::All { "done" } else { &answer.said });
         Ok(())
     }
 }
@@ -197,31 +205,32 @@ impl Attempt {
     }
 
     /// Cluster time at which any run saw the machine down.
-    fn down_s(&self, machine: &Machine<'_>) -> Option<u64> {
+    fn down_s(&self, machine: &DeviceHandle<'_>) -> Option<u64> {
         machine.run.world().recorded(&self.down_key())?.as_u64()
     }
 
-    fn resume_watch<'a>(&'a self, machine: &'a Machine<'_>, since_s: u64) -> Watch<'a> {
-        let mut watch = Watch::new(machine.device, &self.before);
-        watch.has_cut = matches!(self.step, Step::Cycle { .. });
+    fn resume_watch<'a>(&'a self, machine: &'a DeviceHandle<'_>, since_s: u64) -> RestartWatch<'a> {
+        let mut watch = RestartWatch::new(machine.device, &self.before);
+        watch.has_cut = matches!(self.step, DeviceRequest::Cycle { .. });
         watch.down_after_s = self.down_s(machine).map(|down_s| down_s.saturating_sub(since_s));
         watch
     }
 
     /// "Down" is recorded as soon as it is seen, or a new master would restart the machine twice.
-    async fn watch(&self, machine: &Machine<'_>, nth: u32) -> Result<Watched, JobError> {
-        if self.sent == Sent::All && matches!(self.step, Step::Cycle { .. }) {
+    async fn watch(&self, machine: &DeviceHandle<'_>, nth: u32) -> Result<Watched, JobError> {
+        if self.sent == Delivery::All && matches!(self.step, DeviceRequest::Cycle { .. }) {
             // The cycle itself has read the power as off.
             machine.mark(&self.down_key()).await?;
         }
         let since_s = machine.mark(&format!("{}-since-{nth}", self.key)).await?;
         let mut watch = self.resume_watch(machine, since_s);
-        let is_by_bmc = matches!(&self.step, Step::Cycle { feeds, .. } if feeds.is_empty());
-        watch.may_be_off = is_by_bmc && self.sent != Sent::All && nth == 1;
+        let is_by_bmc =
+            matches!(&self.step, DeviceRequest::Cycle { feeds, .. } if feeds.is_empty());
+        watch.may_be_off = is_by_bmc && self.sent != Delivery::All && nth == 1;
         let look = async {
             loop {
-                let seen = machine.sight().await?;
-                let verdict = watch.see(&seen, machine.now_s().saturating_sub(since_s));
+                let seen = machine.status().await?;
+                let verdict = watch.observe(&seen, machine.now_s().saturating_sub(since_s));
                 if watch.down_after_s.is_some() {
                     machine.mark(&self.down_key()).await?;
                 }
@@ -231,10 +240,10 @@ impl Attempt {
                 }
             }
         };
-        machine.decided(&format!("{}-verdict-{nth}", self.key), look).await
+        machine.memoize(&format!("{}-verdict-{nth}", self.key), look).await
     }
 
-    fn result(&self, machine: &Machine<'_>, up_s: u64) -> Value {
+    fn result(&self, machine: &DeviceHandle<'_>, up_s: u64) -> Value {
         let after = |at_s: u64| at_s.saturating_sub(self.began_s);
         let mut told = json!({"by": self.rung.to_string(), "up_after_s": after(up_s)});
         self.down_s(machine)

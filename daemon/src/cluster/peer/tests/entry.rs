@@ -72,14 +72,14 @@ async fn peers_come_in_on_the_port_of_the_clients_and_outlast_the_front() {
     let (one, two) = (site.seed(1, 1), site.seed(2, 1));
     let known = [one.known(), two.known()];
     let chain =
-        crate::home::certificate::chain_from_pem(&one.certificate, "cert").expect("a chain");
-    let key = crate::home::certificate::private_key(&one.key).expect("a key");
+        crate::local::certificate::chain_from_pem(&one.certificate, "cert").expect("a chain");
+    let key = crate::local::certificate::private_key(&one.key).expect("a key");
     let tls = TlsState::new(chain, key, &[], ClientCertificates::None).expect("a pair");
     let listener = TcpListener::bind(one.address).await.expect("the port");
     let one = Node::closed(&site, one, &known);
     let service = Damaged { node_id: 1, found: "nothing".to_owned() };
     let front = Front::new(Arc::new(service)).expect("a front");
-    front.open_to_peers(one.peers.door());
+    front.open_to_peers(one.peers.acceptor());
     front.serve_tls(listener, Arc::new(tls));
     let two = Node::start(&site, two, &known).await;
     eventually_async("both streams", async || {
@@ -116,13 +116,13 @@ async fn a_removed_member_loses_its_connections_and_does_not_come_back() {
     let (to, request) = (one.id, ask("/never"));
     let open = tokio::spawn(async move { peers.request(to, request).await });
     eventually_async("the request's connection", async || {
-        one.peers.0.links.load().get(&two.id).is_some_and(|link| link.seats_taken() == 2)
+        one.peers.0.links.load().get(&two.id).is_some_and(|link| link.slots_taken() == 2)
     })
     .await;
     let link = one.peers.0.links.load().get(&two.id).cloned().expect("a link");
     one.know(vec![three.seed.known()]);
     assert!(open.await.expect("no panic").is_err(), "its open request");
-    eventually_async("their end", async || link.seats_taken() == 0).await;
+    eventually_async("their end", async || link.slots_taken() == 0).await;
     eventually_async("word of it", async || two.inbox.outages().contains(&one.id)).await;
     assert!(!one.peers.send(two.id, 1, vec![1]));
     let before = one.refused();

@@ -41,7 +41,7 @@ async fn three_members_exchange_frames_in_order_under_load() {
             let theirs = frames.iter().filter(|(id, ..)| *id == from);
             let expected = (0..FRAMES).map(|n| (7, Bytes::from(numbered(n))));
             assert!(theirs.map(|(_, kind, frame)| (*kind, frame.clone())).eq(expected));
-            assert!(node.peers.heard(from).is_some());
+            assert!(node.peers.last_contact(from).is_some());
             assert_eq!(node.peers.format(from), Some(FORMAT));
         }
     }
@@ -93,8 +93,10 @@ async fn a_member_that_restarts_is_told_once_and_found_again() {
     assert_eq!(one.inbox.outages(), [id], "once for the whole outage");
     assert!(one.peers.send(id, 2, vec![2]));
     eventually_async("the frame", async || two.inbox.count() == 1).await;
-    eventually_async("a sign of life", async || one.peers.heard(id).is_some_and(|at| at > before))
-        .await;
+    eventually_async("a sign of life", async || {
+        one.peers.last_contact(id).is_some_and(|at| at > before)
+    })
+    .await;
     eventually_async("that it is back", async || !one.peers.has_left(id)).await;
     let (id, _) = (two.id, two.end().await);
     eventually_async("the next outage", async || one.inbox.outages() == [id, id]).await;

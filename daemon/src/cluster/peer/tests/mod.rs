@@ -8,17 +8,17 @@ mod frames;
 mod requests;
 
 use super::*;
-use crate::home::ca::tests::{CLUSTER, Pki};
-use crate::home::ca::{key_hash, public_key};
-use crate::home::identity::Identity;
-use crate::home::secret::Secret;
+use crate::local::ca::tests::{CLUSTER, Pki};
+use crate::local::ca::{key_hash, public_key};
+use crate::local::identity::Identity;
+use crate::local::secret::Secret;
 use http_body_util::BodyExt;
 use std::net::SocketAddr;
 use std::time::SystemTime;
 use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually_async;
-use tiebeamd_front::handshake::PeerDoor;
+use tiebeamd_front::handshake::PeerAcceptor;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
 
@@ -184,7 +184,7 @@ impl Node {
     pub async fn start(site: &Site, seed: Seed, known: &[PeerAddress]) -> Node {
         let listener = TcpListener::bind(seed.address).await.expect("the port");
         let mut node = Node::closed(site, seed, known);
-        node.accepting = tokio::spawn(accept(listener, node.peers.door()));
+        node.accepting = tokio::spawn(accept(listener, node.peers.acceptor()));
         node
     }
 
@@ -224,11 +224,11 @@ impl Node {
 }
 
 /// As the front does it.
-async fn accept(listener: TcpListener, door: Arc<Door>) {
+async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>) {
     while let Ok((stream, address)) = listener.accept().await {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await;
         if let Ok(hello) = hello {
-            door.enter(hello, address);
+            acceptor.enter(hello, address);
         }
     }
 }
@@ -240,20 +240,21 @@ pub async fn knock(
     with: Option<(&str, &Secret<String>)>,
 ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
-    for authority in crate::home::certificate::chain_from_pem(&site.0.ca, "ca").expect("a CA") {
+    for authority in crate::local::certificate::chain_from_pem(&site.0.ca, "ca").expect("a CA") {
         roots.add(authority).expect("an authority");
     }
-    let config =
-        rustls::ClientConfig::builder_with_provider(Arc::new(crate::home::certificate::provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .expect("TLS 1.3")
-            .with_root_certificates(roots);
+    let config = rustls::ClientConfig::builder_with_provider(Arc::new(
+        crate::local::certificate::provider(),
+    ))
+    .with_protocol_versions(&[&rustls::version::TLS13])
+    .expect("TLS 1.3")
+    .with_root_certificates(roots);
     let mut config = match with {
         None => config.with_no_client_auth(),
         Some((certificate, key)) => {
             let chain =
-                crate::home::certificate::chain_from_pem(certificate, "cert").expect("a chain");
-            let key = crate::home::certificate::certified_key(key, chain).expect("a pair");
+                crate::local::certificate::chain_from_pem(certificate, "cert").expect("a chain");
+            let key = crate::local::certificate::certified_key(key, chain).expect("a pair");
             let key = Arc::new(rustls::sign::SingleCertAndKey::from(key));
             config.with_client_cert_resolver(key)
         }

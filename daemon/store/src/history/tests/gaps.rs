@@ -15,27 +15,28 @@ fn head(records: &[Archived], index: usize) -> Head {
 
 /// A node that recovers from a snapshot after this record.
 fn behind(folder: &Folder, head: Head) -> HistoryThread {
-    let start = Start { segment_bytes: 60_000, ..Start::behind(folder.path(), head) };
+    let start =
+        HistoryOptions { segment_bytes: 60_000, ..HistoryOptions::behind(folder.path(), head) };
     HistoryThread::spawn(&start).unwrap()
 }
 
-fn parcel(source: &History, (from, to): (u64, u64)) -> Parcel {
-    Parcel::decode(&source.parcel(from, to).unwrap()).unwrap()
+fn batch(source: &History, (from, to): (u64, u64)) -> RecordBatch {
+    RecordBatch::decode(&source.batch(from, to).unwrap()).unwrap()
 }
 
 /// Fills everything that is missing, in steps of this many records.
 fn fill_all(thread: &HistoryThread, source: &History, step: u64) {
     while let Some((from, to)) = thread.handle.wanted().unwrap() {
         let from = from.max((to + 1).saturating_sub(step));
-        let filled = thread.handle.fill(&parcel(source, (from, to))).unwrap();
-        assert_eq!(filled, Filled::Taken { records: to + 1 - from });
+        let filled = thread.handle.fill(&batch(source, (from, to))).unwrap();
+        assert_eq!(filled, BackfillOutcome::Taken { records: to + 1 - from });
     }
 }
 
 fn is_whole(thread: &HistoryThread, records: &[Archived]) {
     let history = &thread.history;
     assert!(history.gaps(1).is_empty(), "{:?}", history.gaps(1));
-    assert_eq!((history.whole_from(), history.gap_records()), (1, 0));
+    assert_eq!((history.contiguous_from(), history.gap_records()), (1, 0));
     all_here(history, records);
     let (mut found, mut cursor) = (Vec::new(), None);
     while found.len() < records.len() {
@@ -97,7 +98,7 @@ fn a_history_is_copied_through_any_number_of_crashes() {
             parts = segment_files(&folder, "part").into_iter().map(read).collect();
             let before = segment_files(&folder, "seg");
             let from = from.max((to + 1).saturating_sub(1 + next(60)));
-            thread.handle.fill(&parcel(&source.history, (from, to))).unwrap();
+            thread.handle.fill(&batch(&source.history, (from, to))).unwrap();
             made = segment_files(&folder, "seg");
             made.retain(|path| !before.contains(path));
         }
@@ -131,28 +132,31 @@ fn a_gap_in_the_middle_is_filled_while_the_history_goes_on() {
     // A snapshot arrives, and the node ends before the first record behind it.
     thread.handle.skip_to(head(&records, 400)).unwrap();
     assert_eq!((thread.history.newest(), thread.history.gaps(1)), (400, vec![(121, 400)]));
-    assert_eq!((thread.handle.sync_to(400).unwrap(), thread.history.whole_from()), (400, 401));
+    assert_eq!((thread.handle.sync_to(400).unwrap(), thread.history.contiguous_from()), (400, 401));
     thread.stop().unwrap();
     let thread = behind(&folder, head(&records, 400));
     assert_eq!(thread.opened.missing, Some((121, 400)));
     archive(&thread, &records[400..420]);
     // Another one, with a gap below it that is still open, and partly collected.
-    thread.handle.fill(&parcel(&source.history, (390, 400))).unwrap();
+    thread.handle.fill(&batch(&source.history, (390, 400))).unwrap();
     assert_eq!(thread.history.gap_records(), 269);
     thread.handle.skip_to(head(&records, 600)).unwrap();
     archive(&thread, &records[600..650]);
     assert_eq!(thread.handle.wanted().unwrap(), Some((421, 600)), "the newest first");
     assert_eq!(thread.history.gaps(1), [(121, 389), (421, 600)], "what was collected is kept");
-    assert_eq!((thread.history.whole_from(), thread.history.oldest()), (601, Some(1)));
+    assert_eq!((thread.history.contiguous_from(), thread.history.oldest()), (601, Some(1)));
     assert!(thread.history.job("11.500").unwrap().is_none());
     std::thread::scope(|scope| {
         scope.spawn(|| archive(&thread, &records[650..]));
         fill_all(&thread, &source.history, 37);
     });
     is_whole(&thread, &records);
-    assert_eq!(thread.handle.fill(&parcel(&source.history, (1, 9))).unwrap(), Filled::NotWanted);
+    assert_eq!(
+        thread.handle.fill(&batch(&source.history, (1, 9))).unwrap(),
+        BackfillOutcome::NotWanted
+    );
     // What was filled in is served like all else, and a head that is here changes nothing.
-    assert_eq!(parcel(&thread.history, (380, 405)).first(), 380);
+    assert_eq!(batch(&thread.history, (380, 405)).first(), 380);
     thread.handle.skip_to(head(&records, 500)).unwrap();
     assert!(thread.handle.skip_to(Head { index: 500, hash: [7; 32] }).is_err());
     thread.stop().unwrap();
@@ -179,7 +183,7 @@ fn a_segment_that_cannot_be_indexed_leaves_nothing_behind() {
     // Its index file has no place, as on a disk that is full by then.
     let place = folder.path().join("history/00000000000000000401.idx");
     std::fs::create_dir(&place).unwrap();
-    assert!(thread.handle.fill(&parcel(&source.history, (401, 800))).is_err());
+    assert!(thread.handle.fill(&batch(&source.history, (401, 800))).is_err());
     std::fs::remove_dir(&place).unwrap();
     // The next attempt begins with an older record.
     fill_all(&thread, &source.history, 300);
@@ -210,7 +214,7 @@ fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     let files = folder.path().join("history");
     std::fs::remove_file(files.join("00000000000000000121.idx")).unwrap();
     let (segments, _) = append::Segments::open(&files, (None, false), 60_000).unwrap();
-    let index = hot::open(&folder.path().join("index"), &segments).unwrap();
+    let index = indexer::open(&folder.path().join("index"), &segments).unwrap();
     assert_eq!(index.rebuilt, None);
     assert!(segments.unsealed().is_empty());
 }
@@ -221,8 +225,8 @@ fn what_does_not_follow_is_refused() {
     let source = spawn(&source_folder);
     let folder = Folder::new();
     let thread = behind(&folder, head(&records, 300));
-    let refused = |parcel: &Parcel| match thread.handle.fill(parcel) {
-        Err(HistoryError::Misfit(misfit)) => misfit,
+    let refused = |batch: &RecordBatch| match thread.handle.fill(batch) {
+        Err(HistoryError::Misfit(mismatch)) => mismatch,
         other => panic!("{other:?}"),
     };
     let entries: Vec<_> = records.iter().map(|r| append::Entry::of(r).unwrap()).collect();
@@ -234,11 +238,14 @@ fn what_does_not_follow_is_refused() {
         };
         let kept: Vec<_> = range.iter().map(of).collect();
         let kept = kept.iter().map(|(this, bytes)| (*this, bytes.as_deref()));
-        Parcel(block::Block::of(251, range[0].previous, kept))
+        RecordBatch(block::Block::of(251, range[0].previous, kept))
     };
     let edited: &[u8] = b"{}";
-    assert_eq!(refused(&made(&|index| (index == 260).then_some(edited), 0)), Misfit::Hash(260));
-    assert_eq!(refused(&made(&|_| None, 270)), Misfit::Pruned(270));
+    assert_eq!(
+        refused(&made(&|index| (index == 260).then_some(edited), 0)),
+        BackfillError::Hash(260)
+    );
+    assert_eq!(refused(&made(&|_| None, 270)), BackfillError::Pruned(270));
     // Another chain that has the same length.
     let mut other = Maker::new();
     other.audit();
@@ -246,12 +253,12 @@ fn what_does_not_follow_is_refused() {
     forged.extend(other.jobs(299));
     let liar = spawn(&other_folder);
     archive(&liar, &forged);
-    assert_eq!(refused(&parcel(&liar.history, (280, 300))), Misfit::End(300));
+    assert_eq!(refused(&batch(&liar.history, (280, 300))), BackfillError::End(300));
     // What is not wanted, and what nobody has.
-    let early = parcel(&source.history, (200, 299));
-    assert_eq!(thread.handle.fill(&early).unwrap(), Filled::NotWanted);
-    assert!(thread.history.parcel(1, 300).unwrap().is_empty());
-    assert!(source.history.parcel(1, 301).unwrap().is_empty());
+    let early = batch(&source.history, (200, 299));
+    assert_eq!(thread.handle.fill(&early).unwrap(), BackfillOutcome::NotWanted);
+    assert!(thread.history.batch(1, 300).unwrap().is_empty());
+    assert!(source.history.batch(1, 301).unwrap().is_empty());
     assert_eq!(thread.history.gap_records(), 300);
 
     // A pruned one, once State says so, is a hash and a gap no more.
@@ -260,13 +267,13 @@ fn what_does_not_follow_is_refused() {
     // The floor rises into the gap: what was collected above it is all there is to have.
     thread.handle.set_floor(255);
     assert_eq!(thread.handle.wanted().unwrap(), None);
-    assert_eq!((thread.history.whole_from(), thread.history.gap_records()), (255, 0));
+    assert_eq!((thread.history.contiguous_from(), thread.history.gap_records()), (255, 0));
     assert!(thread.history.record(270).unwrap().is_none());
     all_here(&thread.history, &records[270..]);
     let report = thread.history.verify(Default::default()).unwrap();
     assert_eq!((report.problem_count, report.pruned), (0, 1), "{report:?}");
-    let again = parcel(&thread.history, (255, 300));
-    assert!(again.0.kept(270).unwrap().canonical.is_none());
+    let again = batch(&thread.history, (255, 300));
+    assert!(again.0.stored_record(270).unwrap().canonical.is_none());
     thread.stop().unwrap();
     liar.stop().unwrap();
     source.stop().unwrap();

@@ -236,9 +236,10 @@ fn pruned_reads_leave_their_digests_and_every_link_can_be_computed() {
     let other = thread.history.verify(Proven { head: [7; 32], ..proven }).unwrap();
     assert!(other.problems[0].what.contains("record 800 has another link"), "{other:?}");
     // What a peer is given has the digests, too.
-    let parcel = Parcel::decode(&thread.history.parcel(150, 180).unwrap()).unwrap();
-    let lacks =
-        |kept: super::super::block::Kept<'_>| kept.canonical.is_none() && kept.digest.is_none();
-    assert!(!parcel.0.records().any(lacks));
+    let batch = RecordBatch::decode(&thread.history.batch(150, 180).unwrap()).unwrap();
+    let lacks = |kept: super::super::block::StoredRecord<'_>| {
+        kept.canonical.is_none() && kept.digest.is_none()
+    };
+    assert!(!batch.0.records().any(lacks));
     thread.stop().unwrap();
 }

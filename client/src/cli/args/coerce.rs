@@ -1,0 +1,193 @@
+//! Values to the types that the job declares.
+//!
+//! People type `version: 8.10` for a text and `enabled: yes` for a boolean; YAML reads a number
+//! and a text. With the job's declaration at hand the value becomes what was meant. What fits no
+//! declared type is left as it is: the daemon's refusal names field and type better than we could.
+
+use super::params::{ParamValue, Parameters};
+use crate::cli::output::failure::Failure;
+use crate::description::{JobDescription, Parameter};
+use serde_json::{Map, Value, json};
+
+/// The position of the JSON Schema among a job's details.
+const SCHEMA_AT: usize = 9;
+
+/// Keeps words as they were typed wherever the job wants strings inside a list or map. Returns
+/// warnings for words whose type nothing decides.
+pub fn keep_strings(parameters: &mut Parameters, job: &JobDescription) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, given) in parameters {
+        let Some(declared) = job.parameters.get(name) else { continue };
+        let pointers = string_pointers(job, name, declared);
+        given.keep_strings(&pointers);
+        let is_open = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
+        if is_open && !declared.secret {
+            let found = given.ambiguous_numbers(&pointers);
+            warnings.extend(found.into_iter().map(|warning| format!("`{name}`: {warning}")));
+        }
+    }
+    warnings
+}
+
+fn string_pointers(job: &JobDescription, name: &str, declared: &Parameter) -> Vec<String> {
+    // An older daemon's schema has no `x-strings`.
+    if declared.texts {
+        return vec![String::new()];
+    }
+    let schema = job.details.get(SCHEMA_AT).unwrap_or(&Value::Null);
+    serde_json::from_value(schema["properties"][name]["x-strings"].clone()).unwrap_or_default()
+}
+
+/// The `params` to send.
+///
+/// # Errors
+/// A value cannot be kept as it was typed, and the job wants no text.
+pub fn params(given: Parameters, job: &JobDescription) -> Result<Value, Failure> {
+    let mut params = Map::new();
+    for (name, given) in given {
+        let value = match job.parameters.get(&name) {
+            Some(declared) => coerced(given, declared, &name)?,
+            None => given.kept(&name)?,
+        };
+        params.insert(name, value);
+    }
+    Ok(Value::Object(params))
+}
+
+fn coerced(given: ParamValue, declared: &Parameter, name: &str) -> Result<Value, Failure> {
+    let types = &declared.types;
+    if given.wrong.is_some() {
+        let text = given.text.clone().filter(|_| types.iter().any(|wanted| is_text(wanted)));
+        return text.map_or_else(|| given.kept(name), |text| Ok(text.into()));
+    }
+    if given.value.is_null() || types.is_empty() || types.iter().any(|t| fits(&given.value, t)) {
+        return Ok(without_line_end(given.value, declared));
+    }
+    let converted = types.iter().find_map(|wanted| convert(&given, wanted));
+    Ok(converted.unwrap_or(given.value))
+}
+
+fn is_text(wanted: &str) -> bool {
+    matches!(wanted, "str" | "string")
+}
+
+/// A secret read from a file mostly ends with a line end that is not part of it.
+fn without_line_end(value: Value, declared: &Parameter) -> Value {
+    match value {
+        Value::String(text) if declared.secret => {
+            let line = text.strip_suffix('\n').unwrap_or(&text);
+            json!(line.strip_suffix('\r').unwrap_or(line))
+        }
+        other => other,
+    }
+}
+
+fn fits(value: &Value, wanted: &str) -> bool {
+    match wanted {
+        "str" | "string" => value.is_string(),
+        "int" | "integer" => value.is_i64() || value.is_u64(),
+        "float" | "number" => value.is_number(),
+        "bool" | "boolean" => value.is_boolean(),
+        "list" | "tuple" | "array" => value.is_array(),
+        "dict" => value.is_object(),
+        "bytes" => value.is_string() || value.get("base64").is_some(),
+        // `object` means anything to ConfD, and a newer daemon's type is not ours to judge.
+        _ => true,
+    }
+}
+
+fn convert(given: &ParamValue, wanted: &str) -> Option<Value> {
+    match (wanted, &given.value) {
+        ("str" | "string", Value::Bool(_) | Value::Number(_)) => {
+            Some(json!(given.text.clone().unwrap_or_else(|| given.value.to_string())))
+        }
+        ("int" | "integer", Value::String(text)) => {
+            text.trim().parse::<i64>().ok().map(Value::from)
+        }
+        ("float" | "number", Value::String(text)) => {
+            text.trim().parse::<f64>().ok().filter(|n| n.is_finite()).map(Value::from)
+        }
+        ("bool" | "boolean", Value::String(text)) => match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" => Some(json!(true)),
+            "false" | "no" | "off" => Some(json!(false)),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::params::parse_words;
+    use super::*;
+
+    fn sent(line: &[&str], types: &[&str]) -> Value {
+        let words: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
+        let declared = Parameter {
+            types: types.iter().map(|t| (*t).to_owned()).collect(),
+            ..Parameter::default()
+        };
+        let mut job = JobDescription::default();
+        job.parameters.insert("p".to_owned(), declared);
+        params(parse_words(&words).unwrap(), &job).unwrap()["p"].take()
+    }
+
+    #[test]
+    fn values_become_what_was_meant() {
+        for (word, types, means) in [
+            ("8.10", &["str"][..], json!("8.10")),
+            ("0644", &["str"], json!("0644")),
+            ("true", &["str"], json!("true")),
+            ("11", &["int", "str"], json!(11)),
+            ("n11", &["int", "str"], json!("n11")),
+            ("\"11\"", &["int"], json!(11)),
+            ("yes", &["bool"], json!(true)),
+            ("Off", &["bool"], json!(false)),
+            ("5", &["float"], json!(5)),
+            ("abc", &["int"], json!("abc")),
+            ("null", &["int"], Value::Null),
+            ("5", &[], json!(5)),
+            ("[1]", &["list"], json!([1])),
+            ("8.10", &["integer", "string"], json!("8.10")),
+            ("89490200001234567890", &["str"], json!("89490200001234567890")),
+            ("1e3", &["float"], json!(1000.0)),
+            ("5", &["object"], json!(5)),
+        ] {
+            assert_eq!(sent(&["p:", word], types), means, "{word} as {types:?}");
+        }
+    }
+
+    #[test]
+    fn words_stay_as_typed_where_the_schema_wants_strings() {
+        let schema = json!({"properties": {
+            "argv": {"type": "array", "items": {"type": "string"}},
+            "as": {"type": "object", "x-strings": ["/labels"]},
+            "value": {},
+        }});
+        let names = json!({"argv": {}, "as": {}, "value": {}});
+        let details = json!(["", {}, names, {}, [], [], [], "", "", schema]);
+        let job = JobDescription::from_details("job", &details);
+        for (name, word, sent, warnings) in [
+            ("argv", "[/bin/deploy, 1.10, 60]", json!(["/bin/deploy", "1.10", "60"]), 0),
+            ("argv", "010", json!("010"), 0),
+            ("argv", "[1e5]", json!(["1e5"]), 0),
+            ("as", "{labels: {a: 010}, b: 010}", json!({"labels": {"a": "010"}, "b": 8}), 0),
+            ("as", "{labels: {a: 1e5}, b: 1e5}", json!({"labels": {"a": "1e5"}, "b": "1e5"}), 1),
+            ("value", "[1.10, 60]", json!([1.1, 60]), 0),
+            ("value", "1e-3", json!("1e-3"), 1),
+            ("value", "'1e-3'", json!("1e-3"), 0),
+        ] {
+            let mut given = parse_words(&[format!("{name}:"), word.to_owned()]).unwrap();
+            assert_eq!(keep_strings(&mut given, &job).len(), warnings, "{word}");
+            assert_eq!(params(given, &job).unwrap()[name], sent, "{word}");
+        }
+    }
+
+    #[test]
+    fn a_secret_loses_the_line_end_of_its_file() {
+        let declared =
+            Parameter { types: vec!["str".into()], secret: true, ..Parameter::default() };
+        let given = ParamValue::plain(json!("pw\n"));
+        assert_eq!(coerced(given, &declared, "p").unwrap(), json!("pw"));
+    }
+}

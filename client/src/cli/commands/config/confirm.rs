@@ -1,0 +1,139 @@
+//! A change that a person looks at before it is made: its diff, a question, then exactly that.
+
+use super::{conflict, note_revision, params, plan_again, run_job, set};
+use crate::StartOptions;
+use crate::cli::output::diff;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::prompt;
+use crate::cli::output::screen::Screen;
+use crate::cli::output::screen::print_stderr;
+use crate::cli::session::Session;
+use serde_json::{Value, json};
+
+/// What is wanted, and how it is asked for.
+pub(super) struct PendingChange<'a> {
+    /// The job that does it.
+    pub job: &'a str,
+    /// Where.
+    pub path: &'a str,
+    /// What a person is asked.
+    pub question: String,
+    /// Why; kept in the record.
+    pub reason: Option<String>,
+    /// Nobody is asked.
+    pub yes: bool,
+    /// The [`last_change`] at the time when the person read the old value, if that was earlier.
+    pub read_at: Option<Value>,
+}
+
+impl PendingChange<'_> {
+    /// Shows the diff, asks, and makes the change unless something else has changed there since.
+    /// `params` makes the job's parameters with what `expect_revision` is to be.
+    pub(super) fn make(
+        self,
+        session: &mut Session,
+        params: impl Fn(Value) -> Value,
+    ) -> Result<Exit, Failure> {
+        let last_change = last_change(session, self.path)?;
+        if self.read_at.is_some_and(|then| then != last_change) {
+            let text = format!("{} was changed while the editor was open", self.path);
+            let hint = format!("`tiebeam config log {}` names the change; edit again", self.path);
+            return Err(conflict(&text, &hint));
+        }
+        let diff = &planned(session, self.job, params(Value::Null))?;
+        if diff.as_array().is_some_and(Vec::is_empty) {
+            session.note("nothing to change");
+            return Ok(Exit::Ok);
+        }
+        let expected = expected(diff, self.path, last_change);
+        if !self.yes {
+            if !confirmed(diff, &self.question)? {
+                return Ok(Exit::JobFailed);
+            }
+            if expected.is_null() {
+                plan_again(session, self.job, params(Value::Null), diff)?;
+            }
+        }
+        change(session, self.job, params(expected), self.reason)
+    }
+}
+
+/// Shows the diff of a job that knows no `expect_revision`, asks the question if there is one, and
+/// runs the job.
+pub(super) fn confirm_and_apply(
+    session: &mut Session,
+    job: &str,
+    params: Value,
+    question: Option<&str>,
+    reason: Option<String>,
+) -> Result<Exit, Failure> {
+    if let Some(question) = question {
+        let diff = planned(session, job, params.clone())?;
+        if !confirmed(&diff, question)? {
+            return Ok(Exit::JobFailed);
+        }
+        plan_again(session, job, params.clone(), &diff)?;
+    }
+    change(session, job, params, reason)
+}
+
+/// The diff that a job would make.
+fn planned(session: &mut Session, job: &str, params: Value) -> Result<Value, Failure> {
+    let dry = StartOptions { dry_run: true, ..StartOptions::default() };
+    let plan = run_job(session, job, params, &dry)?.result_plan.unwrap_or_default();
+    Ok(plan["diff"].clone())
+}
+
+fn confirmed(diff: &Value, question: &str) -> Result<bool, Failure> {
+    print_stderr(&diff::render(diff, &Screen::of_stderr(false)));
+    prompt::confirm(question)
+}
+
+/// Runs the job and prints what it changed.
+fn change(
+    session: &mut Session,
+    job: &str,
+    params: Value,
+    reason: Option<String>,
+) -> Result<Exit, Failure> {
+    let options = StartOptions { reason, ..StartOptions::default() };
+    let result = run_job(session, job, params, &options)?;
+    session.print_end(&set::render(&result, &session.screen))?;
+    note_revision(session, &result);
+    Ok(Exit::Ok)
+}
+
+/// The revision of the last change at or below a path, asked for before the diff is made: what
+/// comes in between is then a conflict too. Null if it is longer ago than the log looks back.
+pub(super) fn last_change(session: &mut Session, path: &str) -> Result<Value, Failure> {
+    let params = params([("path", json!(path)), ("limit", json!(1))]);
+    let log = run_job(session, "config_log", params, &StartOptions::default())?;
+    Ok(log.result_output.map(|list| list[0]["revision"].clone()).unwrap_or_default())
+}
+
+/// What `expect_revision` is to be: 0 where the diff shows that there is nothing yet.
+fn expected(diff: &Value, path: &str, last_change: Value) -> Value {
+    let added = |change: &Value| {
+        let below = change["path"].as_str().and_then(|added| path.strip_prefix(added));
+        change["op"] == "add" && below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    let absent = diff.as_array().is_some_and(|list| list.iter().any(added));
+    if absent { json!(0) } else { last_change }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn where_there_is_nothing_yet_nothing_is_expected() {
+        let below = json!([{"op": "add", "path": "app/web/port", "value": 80}]);
+        assert_eq!(expected(&below, "app/web", json!(17)), json!(17));
+        let whole = json!([{"op": "add", "path": "app/web", "value": {"port": 80}}]);
+        assert_eq!(expected(&whole, "app/web", json!(17)), json!(0));
+        let above = json!([{"op": "add", "path": "app/new", "value": {"web": {"port": 80}}}]);
+        assert_eq!(expected(&above, "app/new/web", json!(17)), json!(0));
+        assert_eq!(expected(&above, "app/newer", json!(17)), json!(17));
+    }
+}

@@ -1,0 +1,38 @@
+//! `tiebeam config delete`: takes a path out, after a look at the diff.
+
+use super::confirm::PendingChange;
+use super::params;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::session::Session;
+use serde_json::json;
+
+/// Take a path below `app` out: shows the diff, asks, then changes exactly that
+#[derive(clap::Args, Clone, Debug)]
+pub struct Delete {
+    /// What, e.g. app/web/port
+    #[arg(value_name = "PATH")]
+    path: String,
+    /// Why; kept in the record
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Delete {
+    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let change = PendingChange {
+            job: "config_delete",
+            path: &self.path,
+            question: format!("Delete {}?", self.path),
+            reason: self.reason,
+            yes: self.yes,
+            read_at: None,
+        };
+        change.make(session, |expected| {
+            params([("path", json!(self.path)), ("expect_revision", expected)])
+        })
+    }
+}

@@ -1,0 +1,46 @@
+//! `tiebeam config diff`: what changed between two revisions.
+
+use super::{params, run_job, set};
+use crate::StartOptions;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::session::Session;
+use serde_json::{Value, json};
+
+/// Print what changed between two revisions; without any, the last change
+///
+/// `+ path: value`, `- path: value`, `~ path: old → new`; with -j a list of changes.
+#[derive(clap::Args, Clone, Debug)]
+#[command(verbatim_doc_comment)]
+pub struct Diff {
+    /// The older revision
+    #[arg(value_name = "FROM")]
+    from: Option<u64>,
+    /// The newer revision; the current one unless given
+    #[arg(value_name = "TO")]
+    to: Option<u64>,
+}
+
+impl Diff {
+    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let from = match self.from {
+            Some(from) => json!(from),
+            None => before_last(session)?,
+        };
+        let params = params([("from", from), ("to", json!(self.to))]);
+        let result = run_job(session, "config_diff", params, &StartOptions::default())?;
+        session.print(&set::render(&result, &session.screen))?;
+        Ok(Exit::Ok)
+    }
+}
+
+/// The revision before the newest one. Numbers may have gaps, so the log is asked.
+fn before_last(session: &mut Session) -> Result<Value, Failure> {
+    let log =
+        run_job(session, "config_log", params([("limit", json!(2))]), &StartOptions::default())?;
+    let revision = log.result_output.map(|log| log[1]["revision"].clone()).unwrap_or_default();
+    match revision {
+        Value::Null => Err(Failure::usage("there is one revision: nothing has changed yet")),
+        revision => Ok(revision),
+    }
+}

@@ -1,0 +1,107 @@
+//! `tiebeam config edit`: a part of the configuration in an editor, and then a look at the diff.
+
+use super::confirm::{PendingChange, last_change};
+use super::{params, run_job};
+use crate::StartOptions;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::session::Session;
+use serde_json::{Value, json};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tiebeam_proto::{jobfile, yaml};
+
+/// Edit a part of the configuration: opens $VISUAL or $EDITOR, shows the diff, asks
+///
+/// Secrets stand there as `{secret: …}`; left as they are, they stay. If the text cannot be read
+/// afterwards, or you say no, the file stays and is named.
+#[derive(clap::Args, Clone, Debug)]
+#[command(verbatim_doc_comment)]
+pub struct Edit {
+    /// Which part, e.g. app/web; all of `app` unless given
+    #[arg(value_name = "PATH", default_value = "app")]
+    path: String,
+    /// Why; kept in the record
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+impl Edit {
+    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let read_at = Some(last_change(session, &self.path)?);
+        let asked = params([("path", json!(self.path))]);
+        let found = run_job(session, "config_get", asked, &StartOptions::default())?;
+        let before = jobfile::yaml(&found.result_output.unwrap_or(json!({})));
+        let file = write_new(&before)?;
+        let after = edited(&file)?;
+        if after == before {
+            remove(&file);
+            session.note("nothing to change");
+            return Ok(Exit::Ok);
+        }
+        let kept = format!("your text is kept in {}", file.display());
+        let value: Value = yaml::from_str(&after)
+            .map_err(|error| Failure::usage_hint(error.to_string(), &kept))?;
+        session.warn(super::ambiguous_numbers(&after));
+        let change = PendingChange {
+            job: "config_set",
+            path: &self.path,
+            question: format!("Put this in place of {}?", self.path),
+            reason: self.reason,
+            yes: false,
+            read_at,
+        };
+        let made = change.make(session, |expected| {
+            let mut params = params([("path", json!(self.path)), ("expect_revision", expected)]);
+            // Null is a value here, so it must not be left out like an option.
+            params["value"] = value.clone();
+            params
+        });
+        match made {
+            Ok(Exit::Ok) => remove(&file),
+            _ => session.note(&kept),
+        }
+        made
+    }
+}
+
+/// Writes a new file that nobody else can read.
+fn write_new(text: &str) -> Result<PathBuf, Failure> {
+    let name = format!("tiebeam-{}.yaml", uuid::Uuid::now_v7().simple());
+    let path = std::env::temp_dir().join(name);
+    let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
+    let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+    match written {
+        Ok(()) => Ok(path),
+        Err(source) => Err(Failure::File { what: "write", path, source }),
+    }
+}
+
+/// What stands in the file once the editor has ended.
+fn edited(path: &Path) -> Result<String, Failure> {
+    let named = ["VISUAL", "EDITOR"].iter().find_map(|name| std::env::var(name).ok());
+    let editor = named.filter(|text| !text.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
+    // With its arguments, as in `code --wait`.
+    let mut words = editor.split_whitespace();
+    let program = words.next().unwrap_or("vi");
+    let status = Command::new(program).args(words).arg(path).status();
+    match status {
+        Ok(status) if status.success() => {}
+        Ok(status) => return Err(Failure::usage(format!("{program} ended with {status}"))),
+        Err(source) => {
+            return Err(Failure::File { what: "run the editor", path: program.into(), source });
+        }
+    }
+    std::fs::read_to_string(path).map_err(|source| Failure::File {
+        what: "read",
+        path: path.into(),
+        source,
+    })
+}
+
+fn remove(path: &Path) {
+    // It lies among the temporary files.
+    let _ = std::fs::remove_file(path);
+}

@@ -1,0 +1,155 @@
+//! `tiebeam config import`: a file's content merged below `app`, after a look at the diff.
+
+use super::confirm::PendingChange;
+use super::params;
+use crate::cli::args::file_values::{Contents, RealContents};
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::session::Session;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use tiebeam_proto::yaml::{self, YamlError};
+
+/// Merge a file below `app`: shows the diff, asks, then changes exactly that
+///
+/// FILE is YAML or JSON: the published cluster.yaml after an edit (a daemon keeps such an edit as
+/// config/edited-TIME.yaml), or any mapping with --path; `-` is standard input. Only its section
+/// `app` is taken, other sections have jobs of their own. A key without a value is kept as null.
+/// If the configuration changes between diff and answer, nothing is done (`conflict`).
+#[derive(clap::Args, Clone, Debug)]
+#[command(verbatim_doc_comment)]
+pub struct Import {
+    /// The file
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Merge the whole file here, e.g. app/web, instead of its section `app` there
+    #[arg(long, value_name = "PATH")]
+    path: Option<String>,
+    /// Why; kept in the record
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Import {
+    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let content = RealContents::default().read(&self.file.to_string_lossy())?;
+        let (path, value, left_out) = chosen(&self.file, &content, self.path.as_deref())?;
+        if let Ok(text) = yaml::decode(&content) {
+            session.warn(super::ambiguous_numbers(&text));
+        }
+        if !left_out.is_empty() {
+            session.note(&format!("not imported: {}", left_out.join(", ")));
+        }
+        // Said only if it matters: an older master does not know this parameter.
+        let nulls = if holds_null(&value) { json!("keep") } else { Value::Null };
+        let change = PendingChange {
+            job: "config_merge",
+            path: &path,
+            question: format!("Merge this into {path}?"),
+            reason: self.reason,
+            yes: self.yes,
+            read_at: None,
+        };
+        change.make(session, |expected| {
+            let (value, nulls) = (value.clone(), nulls.clone());
+            let path = ("path", json!(path));
+            params([path, ("value", value), ("expect_revision", expected), ("nulls", nulls)])
+        })
+    }
+}
+
+fn holds_null(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Array(items) => items.iter().any(holds_null),
+        Value::Object(members) => members.values().any(holds_null),
+        _ => false,
+    }
+}
+
+/// Where to merge, what, and which sections of the file are left out.
+fn chosen(
+    file: &Path,
+    content: &[u8],
+    path: Option<&str>,
+) -> Result<(String, Value, Vec<String>), Failure> {
+    let name = file.display();
+    let wrong = |error: YamlError| Failure::usage(format!("{name}: {error}"));
+    let document = yaml::decode(content).and_then(|text| yaml::read(&text)).map_err(wrong)?;
+    let document = document.ok_or_else(|| {
+        Failure::usage_hint(
+            format!("{name} is empty: there is nothing to import"),
+            "`tiebeam config rollback` takes a change back",
+        )
+    })?;
+    let Value::Object(mut content) = document.to_value().map_err(wrong)? else {
+        return Err(Failure::usage(format!("{name} holds no mapping (`name: value`)")));
+    };
+    if let Some(path) = path {
+        return Ok((path.to_owned(), Value::Object(content), Vec::new()));
+    }
+    let app = content.remove("app").filter(Value::is_object).ok_or_else(|| {
+        Failure::usage_hint(
+            format!("{name} has no section `app`"),
+            "--path app/NAME merges the whole file there",
+        )
+    })?;
+    Ok(("app".to_owned(), app, content.keys().cloned().collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_app_is_taken_from_a_published_file() {
+        let text = "# revision: 18\napp: {web: {port: 80}}\nusers: {alice: {id: 1}}\n";
+        let (path, value, left) = chosen(Path::new("f"), text.as_bytes(), None).unwrap();
+        assert_eq!((path.as_str(), value), ("app", json!({"web": {"port": 80}})));
+        assert_eq!(left, ["users"]);
+        let (path, value, left) = chosen(Path::new("f"), b"port: 80", Some("app/web")).unwrap();
+        assert_eq!((path.as_str(), value, left.len()), ("app/web", json!({"port": 80}), 0));
+        for nothing in ["users: {}", "", "# nothing\n", "- a", "app: ~"] {
+            assert!(chosen(Path::new("f"), nothing.as_bytes(), None).is_err(), "{nothing}");
+        }
+    }
+
+    /// What was published, and not touched, changes nothing.
+    #[test]
+    fn texts_of_a_published_file_stay_texts() {
+        let texts = [
+            "no",
+            "y",
+            "Off",
+            "NULL",
+            "~",
+            "1_000",
+            "0644",
+            "1e3",
+            "1:30",
+            "0x1f",
+            ".inf",
+            "=",
+            "<<",
+            "2026-11-20",
+            "a: b",
+            "a #b",
+            "x, [y]: z",
+            "-",
+            "Infinity",
+            "nan",
+            "a\u{2028}b",
+            " a",
+            "a\n b\n",
+            "\n",
+            "|",
+            "true ",
+        ];
+        let app = json!({"list": texts, "in": {"map": texts.map(|text| json!({text: text}))}});
+        let text = tiebeam_proto::jobfile::yaml(&json!({"app": app}));
+        assert_eq!(chosen(Path::new("f"), text.as_bytes(), None).unwrap().1, app, "{text}");
+    }
+}

@@ -1,0 +1,61 @@
+//! `tiebeam config log`: which revisions there were, and who made them.
+
+use super::{params, run_job};
+use crate::StartOptions;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::screen::{Screen, Tone};
+use crate::cli::session::Session;
+use serde_json::{Value, json};
+
+/// Print the revisions, the newest first: time, user, job, reason, what changed
+#[derive(clap::Args, Clone, Debug)]
+pub struct Log {
+    /// Only revisions that changed something here
+    #[arg(value_name = "PATH")]
+    path: Option<String>,
+    /// The earliest revision, or a time: 2h, yesterday, "2026-12-22 14:30", or RFC 3339
+    #[arg(long, value_name = "REVISION|TIME")]
+    since: Option<String>,
+    /// At most so many
+    #[arg(long, short = 'n', value_name = "NUMBER")]
+    limit: Option<u64>,
+}
+
+impl Log {
+    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let since = match &self.since {
+            Some(text) if text.parse::<u64>().is_err() => Some(crate::cli::args::time::read(text)?),
+            since => since.clone(),
+        };
+        let params = params([
+            ("path", json!(self.path)),
+            ("since", json!(since)),
+            ("limit", json!(self.limit)),
+        ]);
+        let result = run_job(session, "config_log", params, &StartOptions::default())?;
+        session.print(&render(&result.result_output.unwrap_or_default(), &session.screen))?;
+        Ok(Exit::Ok)
+    }
+}
+
+/// A list of `{revision, time, user, job, reason, summary}`.
+pub fn render(log: &Value, screen: &Screen) -> String {
+    let Some(list) = log.as_array().filter(|_| !screen.json) else {
+        return screen.value(log);
+    };
+    let rows: Vec<Vec<_>> = list.iter().map(|entry| row(entry, screen)).collect();
+    let time = format!("time ({})", screen.zone());
+    screen.rows(&["revision", &time, "user", "job", "reason", "summary"], &rows)
+}
+
+fn row(entry: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+    let cell = |key: &str| match &entry[key] {
+        Value::Null => String::new(),
+        value => screen.inline(value),
+    };
+    let time = screen.time(entry["time"].as_str().unwrap_or_default());
+    [cell("revision"), time, cell("user"), cell("job"), cell("reason"), cell("summary")]
+        .map(|text| (text, Tone::Plain))
+        .into()
+}

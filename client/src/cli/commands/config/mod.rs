@@ -1,0 +1,162 @@
+//! `tiebeam config`: look at the configuration and change it; one file per subcommand.
+
+pub mod blame;
+mod confirm;
+pub mod delete;
+pub mod diff;
+pub mod edit;
+pub mod get;
+pub mod import;
+pub mod log;
+pub mod rollback;
+pub mod set;
+pub mod undo;
+
+use super::execute::Execute;
+use super::job_result;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::screen::Screen;
+use crate::cli::output::screen::print_stderr;
+use crate::cli::session::Session;
+use crate::{Error, StartOptions};
+use serde_json::{Map, Value};
+use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
+
+/// Look at the configuration, its history, and change it
+///
+/// Paths are written `users/alice`; a `/` within a name is `~1`. `set` and `import` write below
+/// `app` only: users, nodes and settings have jobs of their own (`tiebeam jobs`).
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "config", verbatim_doc_comment)]
+pub struct Config {
+    #[command(subcommand)]
+    below: Below,
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+enum Below {
+    Get(get::Get),
+    Set(set::Set),
+    Edit(edit::Edit),
+    Delete(delete::Delete),
+    Diff(diff::Diff),
+    Log(log::Log),
+    Blame(blame::Blame),
+    Rollback(rollback::Rollback),
+    Undo(undo::Undo),
+    Import(import::Import),
+}
+
+impl Execute for Config {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        match self.below {
+            Below::Get(command) => command.run(session),
+            Below::Set(command) => command.run(session),
+            Below::Edit(command) => command.run(session),
+            Below::Delete(command) => command.run(session),
+            Below::Diff(command) => command.run(session),
+            Below::Log(command) => command.run(session),
+            Below::Blame(command) => command.run(session),
+            Below::Rollback(command) => command.run(session),
+            Below::Undo(command) => command.run(session),
+            Below::Import(command) => command.run(session),
+        }
+    }
+}
+
+/// Runs a job; every outcome but ok is an error, warnings go to standard error.
+fn run_job(
+    session: &mut Session,
+    job: &str,
+    params: Value,
+    options: &StartOptions,
+) -> Result<ResultObject, Failure> {
+    let result = session.client()?.run(job, params, options)?;
+    print_stderr(&job_result::notes(&result, &Screen::of_stderr(false)));
+    Ok(result)
+}
+
+/// Plans a change again right before it is made, and fails if it is not what was shown any more.
+/// What somebody else changes between this look and the call itself is not noticed.
+fn plan_again(
+    session: &mut Session,
+    job: &str,
+    params: Value,
+    shown: &Value,
+) -> Result<(), Failure> {
+    let dry = StartOptions { dry_run: true, ..StartOptions::default() };
+    let plan = session.client()?.run(job, params, &dry)?.result_plan.unwrap_or_default();
+    as_shown(shown, &plan["diff"])
+}
+
+fn as_shown(shown: &Value, now: &Value) -> Result<(), Failure> {
+    if without_new_secrets(shown) == without_new_secrets(now) {
+        return Ok(());
+    }
+    let text = "the configuration has changed since the diff was shown";
+    Err(conflict(text, "run it again, and look at the new diff"))
+}
+
+fn conflict(text: &str, hint: &str) -> Failure {
+    let error = RpcError::new(ErrorCode::Conflict, format!("{text}; nothing was done"));
+    Failure::Call(Error::Rpc(error.hint(hint)))
+}
+
+/// A diff without what it shows of secrets that it puts in: that is another text in each plan.
+fn without_new_secrets(diff: &Value) -> Value {
+    fn clear(value: &mut Value) {
+        if let Value::Object(members) = value {
+            members.retain(|name, value| name != "secret" || !value.is_string());
+            members.values_mut().for_each(clear);
+        }
+    }
+    let mut diff = diff.clone();
+    let changes = diff.as_array_mut().into_iter().flatten();
+    changes.filter_map(|change| change.get_mut("value")).for_each(clear);
+    diff
+}
+
+/// An object of those members that have a value.
+fn params<const N: usize>(members: [(&str, Value); N]) -> Value {
+    let given = members.into_iter().filter(|(_, value)| !value.is_null());
+    Value::Object(given.map(|(key, value)| (key.to_owned(), value)).collect::<Map<_, _>>())
+}
+
+/// What a finished change says on standard error.
+fn note_revision(session: &Session, result: &ResultObject) {
+    match result.result_revision {
+        Some(revision) => session.note(&format!("revision {revision}")),
+        None => session.note("nothing to change"),
+    }
+}
+
+/// Warnings for the words of a YAML document that were probably meant as numbers.
+fn ambiguous_numbers(text: &str) -> Vec<String> {
+    let document = tiebeam_proto::yaml::read(text).ok().flatten();
+    document.map(|node| node.ambiguous_numbers(text, &[] as &[&str])).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_what_was_shown_is_done() {
+        let shown = json!([{"op": "replace", "path": "app/a", "old": 2, "value": 1}]);
+        assert!(as_shown(&shown, &shown).is_ok());
+        let now = json!([{"op": "replace", "path": "app/a", "old": 3, "value": 1}]);
+        let refused = as_shown(&shown, &now).unwrap_err();
+        assert_eq!(refused.exit(), Exit::JobFailed);
+        assert!(refused.to_string().contains("nothing was done"), "{refused}");
+
+        let sealed = |old: &str, new: &str| {
+            let (old, value) = (json!({"secret": old}), json!({"key": {"secret": new}}));
+            json!([{"op": "replace", "path": "app/a", "old": old, "value": value}])
+        };
+        let shown = sealed("sha256:01", "sha256:02");
+        assert!(as_shown(&shown, &sealed("sha256:01", "sha256:03")).is_ok(), "sealed anew");
+        assert!(as_shown(&shown, &sealed("sha256:04", "sha256:02")).is_err());
+    }
+}

@@ -1,0 +1,44 @@
+//! `tiebeam config undo`: takes one change back.
+
+use super::confirm::confirm_and_apply;
+use super::params;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::session::Session;
+use serde_json::json;
+
+/// Take one change back, and keep what came after it
+///
+/// Shows what would change, and asks. If one of its places was changed again since, nothing is
+/// done. Passwords, keys, tokens and enabled logins never come back; warnings say what was left
+/// out.
+#[derive(clap::Args, Clone, Debug)]
+#[command(verbatim_doc_comment)]
+pub struct Undo {
+    /// The job that made the change, 11.982, or its revision, 41
+    #[arg(value_name = "JOB|REVISION")]
+    change: String,
+    /// Why; kept in the record
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Undo {
+    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let revision = match self.change.parse::<u64>() {
+            Ok(revision) => revision,
+            Err(_) => revision_of(session, &self.change)?,
+        };
+        let question = (!self.yes).then_some("Take it back?");
+        let params = params([("revision", json!(revision))]);
+        confirm_and_apply(session, "config_undo", params, question, self.reason)
+    }
+}
+
+fn revision_of(session: &mut Session, job: &str) -> Result<u64, Failure> {
+    let revision = session.client()?.result(job)?.result_revision;
+    revision.ok_or_else(|| Failure::usage(format!("job {job} did not change the configuration")))
+}

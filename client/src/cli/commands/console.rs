@@ -1,0 +1,46 @@
+//! `tiebeam console`: opens the browser, logged in.
+
+use super::execute::Execute;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::session::Session;
+use serde_json::json;
+use std::process::{Command, Stdio};
+
+/// Open the console in a browser, logged in as you
+///
+/// The address holds a code that is good once, for two minutes. Until the browser has used the
+/// code, other users of this machine can see it among the arguments; --print avoids that.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "console", verbatim_doc_comment)]
+pub struct Console {
+    /// Only print the address
+    #[arg(long)]
+    print: bool,
+}
+
+impl Execute for Console {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let answer = session.client()?.call("console_code", json!([]), true)?;
+        let [url, fingerprint] =
+            ["url", "fingerprint"].map(|key| answer[key].as_str().unwrap_or_default());
+        session.print_value(if session.screen.json { &answer } else { &answer["url"] })?;
+        session.note(&format!("If the browser warns, compare the certificate with {fingerprint}"));
+        if self.print || !url.starts_with("https://") {
+            return Ok(Exit::Ok);
+        }
+        let usual = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+        let mut browser = Command::new(std::env::var_os("BROWSER").unwrap_or(usual.into()));
+        if browser
+            .arg(url)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .is_err()
+        {
+            session.note("No browser starts here. Open the address within two minutes.");
+        }
+        Ok(Exit::Ok)
+    }
+}

@@ -1,0 +1,128 @@
+//! `tiebeam devices`: the table of devices, the worst first.
+
+use super::devices_import::Import;
+use super::execute::Execute;
+use crate::StartOptions;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::screen::{Screen, Tone};
+use crate::cli::session::Session;
+use serde_json::{Value, json};
+use tiebeam_proto::rows::{self, Concern};
+
+/// Devices that a line below the table names; the others are counted.
+const NAMED_MAX: usize = 4;
+
+/// Show the state of devices, the worst first
+///
+/// Without arguments a terminal shows only the devices that need a look. A pipe gets every row,
+/// with the explanation as the last column. The look leaves no record.
+///
+///   tiebeam devices
+///   tiebeam devices 'n[0001-0040]' '!n0007'
+///   tiebeam devices group:r12 --checks load,df:/scratch -j
+///   tiebeam devices --where state=hung,off --where 'slurm=~down'
+///
+/// `tiebeam devices import FILE` registers the machines of an inventory: CSV, Ansible, slurm.conf,
+/// ClusterShell, genders, pdsh, hosts or YAML. `-` is standard input.
+///
+///   tiebeam devices import racks.csv --profile r750 --dry-run
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "devices", verbatim_doc_comment)]
+pub struct Devices {
+    /// Names, ranges, group:G, LABEL=VALUE, group:sinfo; all if none is given
+    #[arg(value_name = "DEVICES")]
+    devices: Vec<String>,
+    /// The columns, with commas between them; `tiebeam help device_status` lists them
+    #[arg(long, value_name = "CHECKS")]
+    checks: Vec<String>,
+    /// Only rows whose cell is one of these values, or '<1', '>8', '~text'
+    #[arg(long = "where", value_name = "CHECK=CONDITION", value_parser = condition)]
+    conditions: Vec<(String, Value)>,
+    /// Show the devices with nothing wrong, too
+    #[arg(long)]
+    all: bool,
+    /// Take looks that are at most this old; 5 if not given
+    #[arg(long, value_name = "SECONDS")]
+    max_age: Option<u32>,
+    #[command(flatten)]
+    import: Import,
+}
+
+fn condition(text: &str) -> Result<(String, Value), &'static str> {
+    let at = text.find(['=', '<', '>', '~']).ok_or("write CHECK=CONDITION, such as state=hung")?;
+    let (check, wanted) = text.split_at(at);
+    Ok((check.to_owned(), wanted.strip_prefix('=').unwrap_or(wanted).split(',').collect()))
+}
+
+impl Execute for Devices {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let Devices { devices, checks, conditions, all, max_age, import } = self;
+        if let Some(file) = import.file(&devices, session)? {
+            return import.run(file, session);
+        }
+        let is_overview = !all && devices.is_empty() && checks.is_empty() && conditions.is_empty();
+        let filter = serde_json::Map::from_iter(conditions.iter().cloned());
+        if filter.len() < conditions.len() {
+            return Err(Failure::usage("--where takes each check once; write state=hung,off"));
+        }
+        let devices = (!devices.is_empty()).then_some(devices);
+        let params =
+            json!({"devices": devices, "checks": checks, "where": filter, "max_age_s": max_age});
+        let result = session.client()?.run("device_status", params, &StartOptions::volatile())?;
+        let table = result.result_output.unwrap_or_default();
+        session.print(&render(&table, is_overview, &session.screen))?;
+        Ok(Exit::Ok)
+    }
+}
+
+/// The rows; on a terminal with the explanations below them.
+pub fn render(table: &Value, is_overview: bool, screen: &Screen) -> String {
+    if screen.json {
+        return screen.value(&table["rows"]);
+    }
+    let all = table["rows"].as_array().map_or(&[][..], Vec::as_slice);
+    let fine = table["fine"].as_u64().filter(|_| is_overview && screen.terminal).unwrap_or(0);
+    let shown = &all[..all.len().saturating_sub(usize::try_from(fine).unwrap_or(0))];
+    let mut columns = rows::columns(table);
+    columns.extend((!screen.terminal).then_some("why"));
+    let cells = |row: &Value| columns.iter().map(|column| toned(&row[column])).collect();
+    let text = screen.rows(&columns, &shown.iter().map(cells).collect::<Vec<_>>());
+    let are_up = if fine == 1 { "is up" } else { "are up" };
+    match (shown.len(), fine) {
+        _ if !screen.terminal => text,
+        (0, 0) if is_overview => "no devices yet: see `tiebeam help device_set`\n".to_owned(),
+        (0, 0) => "no device fits\n".to_owned(),
+        (0, _) => format!("nothing is wrong: {fine} {are_up}\n"),
+        (_, 0) => text + &explanations(shown, screen),
+        _ => format!("{text}{fine} more {are_up}\n{}", explanations(shown, screen)),
+    }
+}
+
+fn toned(value: &Value) -> (String, Tone) {
+    let text = rows::cell(value);
+    let tone = match rows::concern(&text) {
+        Some(Concern::Bad) => Tone::Bad,
+        Some(Concern::Doubtful) => Tone::Doubtful,
+        None => Tone::Plain,
+    };
+    (text, tone)
+}
+
+/// One line for all devices that have the same trouble.
+fn explanations(rows: &[Value], screen: &Screen) -> String {
+    let mut lines: Vec<(&str, Vec<&str>)> = Vec::new();
+    for (why, name) in rows.iter().filter_map(|r| r["why"].as_str().zip(r["device"].as_str())) {
+        match lines.iter_mut().find(|(known, _)| *known == why) {
+            Some((_, names)) => names.push(name),
+            None => lines.push((why, vec![name])),
+        }
+    }
+    let line = |(why, names): (&str, Vec<&str>)| {
+        let (named, others) = names.split_at(names.len().min(NAMED_MAX));
+        let more =
+            if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        screen.dim(&screen.line(&format!("{}{more}: {why}", named.join(", ")))) + "\n"
+    };
+    lines.into_iter().map(line).collect()
+}

@@ -1,0 +1,207 @@
+//! `tiebeam devices import FILE`: the job `device_import` for a file of any encoding and size.
+//!
+//! A file that fits into one request is one job. A larger one is read here and sent in pieces. Each
+//! piece has a dry run before the first is imported, so that bad input registers nothing.
+
+use super::job_result;
+use crate::cli::args::file_values;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::session::Session;
+use crate::{Error, StartOptions};
+use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_inventory::{Inventory, hostlist};
+use tiebeam_proto::limits::BODY_BYTES_MAX;
+
+/// Far more than a file needs whose devices fill the configuration.
+const FILE_BYTES_MAX: usize = 32 << 20;
+/// The text of one request, as a JSON string. The rest of the limit is for the other parameters.
+const PIECE_BYTES_MAX: usize = BODY_BYTES_MAX / 2;
+
+/// The options of an import.
+#[derive(clap::Args, Clone, Debug, Default, PartialEq)]
+#[command(next_help_heading = "Options of `import`")]
+pub struct Import {
+    /// ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml; recognised if not given
+    #[arg(long, value_name = "FORMAT")]
+    format: Option<String>,
+    /// The profile of devices that have none
+    #[arg(long, value_name = "PROFILE")]
+    profile: Option<String>,
+    /// Groups to add to each device, with commas between them
+    #[arg(long, value_name = "GROUPS", value_delimiter = ',')]
+    groups: Vec<String>,
+    /// Why; kept in the record
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Only show what would be registered
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// The devices of all pieces by what became of them: `added`, `changed` or `kept`.
+type Results = BTreeMap<&'static str, BTreeSet<String>>;
+
+impl Import {
+    /// The file, if the words are `import FILE`. Without such a file, a device that is called
+    /// `import` is meant, if there is one.
+    ///
+    /// # Errors
+    /// An option of the import is given without a file.
+    pub fn file<'a>(
+        &self,
+        words: &'a [String],
+        session: &mut Session,
+    ) -> Result<Option<&'a str>, Failure> {
+        let has_options = *self != Import::default();
+        if let [import, file] = words
+            && import == "import"
+        {
+            let is_file = has_options || file == "-" || std::path::Path::new(file).exists();
+            return Ok((is_file || !is_device("import", session)).then_some(file));
+        }
+        if has_options || words == ["import"] && !is_device("import", session) {
+            return Err(Failure::usage("write `tiebeam devices import FILE`, with one file"));
+        }
+        Ok(None)
+    }
+
+    /// Imports the file, and prints the result.
+    ///
+    /// # Errors
+    /// The file cannot be read, or the cluster refuses it.
+    pub fn run(&self, file: &str, session: &mut Session) -> Result<Exit, Failure> {
+        let bytes = file_values::read(file, FILE_BYTES_MAX, "an inventory")?;
+        let text = tiebeam_inventory::decode(&bytes);
+        let text = text.map_err(|why| Failure::usage(format!("{file}: {why}")))?;
+        if json!(text).to_string().len() <= PIECE_BYTES_MAX {
+            let params = self.params(&text, self.format.as_deref());
+            let result = session.client()?.exec("device_import", params, &self.options(false))?;
+            return job_result::print(&result, session);
+        }
+        let inventory =
+            tiebeam_inventory::read(self.format.as_deref(), &text).map_err(|error| {
+                Failure::Usage { message: format!("{file}: {}", error.message), hint: error.hint }
+            })?;
+        self.import_pieces(inventory, session)
+    }
+
+    fn params(&self, text: &str, format: Option<&str>) -> Value {
+        let groups = (!self.groups.is_empty()).then_some(&self.groups);
+        json!({"text": text, "format": format, "profile": self.profile, "groups": groups})
+    }
+
+    fn options(&self, is_check: bool) -> StartOptions {
+        let dry_run = self.dry_run || is_check;
+        StartOptions { reason: self.reason.clone(), dry_run, ..StartOptions::default() }
+    }
+
+    fn import_pieces(&self, inventory: Inventory, session: &mut Session) -> Result<Exit, Failure> {
+        let Inventory { devices, lines, warnings, .. } = inventory;
+        session.warn(warnings);
+        let count = devices.len();
+        let pieces = pieces(devices);
+        let client = session.client()?;
+        let send = |piece: &str, is_check| {
+            let params = self.params(piece, Some("yaml"));
+            client.run("device_import", params, &self.options(is_check)).map_err(|mut error| {
+                if let Error::Rpc(refusal) = &mut error {
+                    refusal.message = lines.locate(&refusal.message);
+                }
+                Failure::from(error)
+            })
+        };
+        for piece in &pieces {
+            send(piece, true)?;
+        }
+        if self.dry_run {
+            let summary = format!("{count} devices can be imported, in {} jobs", pieces.len());
+            session.print_end(&session.screen.value(&json!({"summary": summary})))?;
+            return Ok(Exit::Ok);
+        }
+        let mut results = Results::new();
+        for piece in &pieces {
+            let result = send(piece, false).inspect_err(|_| self.take_back(&results, session))?;
+            session.warn(result.result_warnings);
+            note(&mut results, &result.result_output.unwrap_or_default());
+        }
+        session.print_end(&session.screen.value(&output(&results)))?;
+        Ok(Exit::Ok)
+    }
+
+    /// Removes what the earlier pieces added. Only together can pieces collide, or be too large.
+    fn take_back(&self, results: &Results, session: &mut Session) {
+        let folded =
+            |key| results.get(key).map(|all| hostlist::fold(all.iter().map(String::as_str)));
+        if let Some(added) = folded("added") {
+            let params = json!({"devices": added});
+            let remove = |client: crate::blocking::Client| {
+                client.run("device_remove", params, &self.options(false)).is_ok()
+            };
+            if !session.client().is_ok_and(remove) {
+                session.note(&format!("these devices were added before the error: {added}"));
+            }
+        }
+        if let Some(changed) = folded("changed") {
+            session.note(&format!("these devices got new fields before the error: {changed}"));
+        }
+    }
+}
+
+fn is_device(name: &str, session: &mut Session) -> bool {
+    let params = json!({"devices": name});
+    let list = |client: crate::blocking::Client| {
+        client.run("device_list", params, &StartOptions::volatile()).is_ok()
+    };
+    session.client().is_ok_and(list)
+}
+
+/// JSON texts that each fit into a request. A piece repeats the PDUs that its outlets name, because
+/// its dry run sees no other piece.
+fn pieces(devices: BTreeMap<String, Value>) -> Vec<String> {
+    let mut pieces = Vec::new();
+    let mut piece = Map::new();
+    let mut bytes = 0;
+    for (name, fields) in &devices {
+        let outlets = fields["outlets"].as_array().into_iter().flatten();
+        let units = outlets.filter_map(|outlet| Some(outlet.as_str()?.split_once(':')?.0));
+        for (name, fields) in
+            units.filter_map(|unit| devices.get_key_value(unit)).chain([(name, fields)])
+        {
+            if piece.insert(name.clone(), fields.clone()).is_none() {
+                bytes += name.len() + json!(fields.to_string()).to_string().len() + 8;
+            }
+        }
+        if bytes >= PIECE_BYTES_MAX {
+            pieces.push(Value::from(std::mem::take(&mut piece)).to_string());
+            bytes = 0;
+        }
+    }
+    if !piece.is_empty() {
+        pieces.push(Value::from(piece).to_string());
+    }
+    pieces
+}
+
+/// Adds a piece's result. A repeated PDU keeps the result that it had first.
+fn note(results: &mut Results, output: &Value) {
+    for key in ["added", "changed", "kept"] {
+        let names = hostlist::expand(output[key].as_str().unwrap_or_default()).unwrap_or_default();
+        for name in names {
+            if !results.values().any(|known| known.contains(&name)) {
+                results.entry(key).or_default().insert(name);
+            }
+        }
+    }
+}
+
+/// The results in the form that one job gives.
+fn output(results: &Results) -> Value {
+    let counts = results.iter().map(|(key, names)| format!("{key} {}", names.len()));
+    let mut output = json!({"summary": Vec::from_iter(counts).join(", ")});
+    for (key, names) in results {
+        output[*key] = json!(hostlist::fold(names.iter().map(String::as_str)));
+    }
+    output
+}

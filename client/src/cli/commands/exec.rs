@@ -1,0 +1,89 @@
+//! `tiebeam exec`: run a job, wait, print its output. Also what `confd_client` does.
+
+use super::execute::Execute;
+use super::invocation::Invocation;
+use super::{help, job_result};
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::interrupt::Interrupt;
+use crate::cli::output::progress;
+use crate::cli::session::Session;
+use crate::{Error, blocking};
+use std::time::Duration;
+use tiebeam_proto::ResultObject;
+use tiebeam_proto::outcome::UNFINISHED;
+
+/// Time in which most jobs end; of one that goes on, the id is known from then on.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// Run a job, wait for its last stage, print its output
+///
+/// Parameters are inline YAML, and are typed by the job's declaration:
+///
+///   tiebeam exec user_create username: alice userid: 1001 group: exausers
+///   tiebeam exec node_label nid: 11 set: '{rack: 7}'
+///   tiebeam exec cert_update cert: '"{< server.pem}"' key: '"{< server.key}"'
+///   tiebeam exec -c user_create -a '{username: alice, userid: 1001, group: exausers}'
+///   tiebeam exec -c user_create -A '{"username": "alice", "userid": 1001}'
+///
+/// `{< FILE}` within a value is the file's content, `{< -}` standard input. A value that holds
+/// `: ` must be one word of the shell. `exec help JOB` explains a job, `exec list` lists them.
+///
+/// Standard output gets the job's output only: a bare text, or YAML; JSON with -j. Warnings and
+/// errors go to standard error.
+///
+/// Exit status: 0 ok, 1 job failed, 2 usage or invalid parameter, 3 forbidden or no login,
+/// 4 unreachable, no master or too busy, 5 unfinished, 6 indeterminate, 130 interrupted: the job
+/// goes on.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "exec", verbatim_doc_comment)]
+pub struct Exec {
+    #[command(flatten)]
+    invocation: Invocation,
+}
+
+impl Execute for Exec {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let (name, words) = self.invocation.split()?;
+        // Two words that confd_client takes in a job's place.
+        match name {
+            "list" => return help::print_list(session),
+            "help" => {
+                let about = self.invocation.yaml.as_deref().or(words.first().map(String::as_str));
+                return match about.map(str::trim).filter(|job| !job.is_empty()) {
+                    Some(job) => help::print_help(job, session),
+                    None => help::print_list(session),
+                };
+            }
+            _ => {}
+        }
+        let (name, params) = self.invocation.resolve(session)?;
+        let options = self.invocation.options();
+        let client = session.client()?;
+        let interrupt = Interrupt::follow();
+        let mut result = client.exec_within(&name, params, &options, QUIET)?;
+        if result.result_code == UNFINISHED {
+            interrupt.is_job(&result.result_jobid);
+            match end_of(&client, &result.result_jobid, &interrupt) {
+                Ok(ended) => result = ended,
+                // As an error it would look like a call that made no job.
+                Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
+            }
+        }
+        interrupt.is_over();
+        job_result::print(&result, session)
+    }
+}
+
+/// Waits for a job's end: with a bar if somebody looks on.
+fn end_of(
+    client: &blocking::Client,
+    job: &str,
+    interrupt: &Interrupt,
+) -> Result<ResultObject, Error> {
+    if progress::wanted() {
+        return progress::watch(client, job, interrupt);
+    }
+    client.wait(job, None)?;
+    client.result(job)
+}

@@ -1,0 +1,89 @@
+//! `tiebeam file`: a job's file, or all that one of its commands printed.
+
+use super::execute::Execute;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::screen::Screen;
+use crate::cli::session::Session;
+use serde_json::json;
+use tiebeam_proto::ErrorCode;
+
+/// Print a job's file: its whole record as YAML
+///
+/// The same bytes on every node. With --command it is what that command printed instead, to the
+/// last byte, from whichever member has it; if less was kept than it printed, a line says so and
+/// the exit status is 1. With -j the text is one JSON string.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "file", verbatim_doc_comment)]
+pub struct File {
+    /// The job; without one, your newest that is no read
+    #[arg(value_name = "ID")]
+    job: Option<String>,
+    /// Print all that this command of the job printed, by its name in the record: run-n11
+    #[arg(long, value_name = "NAME")]
+    command: Option<String>,
+}
+
+impl Execute for File {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let job = session.job_or_newest(self.job)?;
+        match &self.command {
+            None => {
+                let file = session.client()?.file(&job)?;
+                session.print(&render(&file, &session.screen))?;
+                Ok(Exit::Ok)
+            }
+            Some(name) => print_output(&job, name, session),
+        }
+    }
+}
+
+/// Prints the bytes piece by piece: they may be more than fits into memory.
+fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit, Failure> {
+    let client = session.client()?;
+    let is_raw = !session.screen.json && !session.screen.terminal;
+    let (mut from, mut bytes, mut shown) = (Some(0), 0, Vec::new());
+    let mut printed = 0;
+    while let Some(at) = from {
+        let piece = match client.output_piece(job, command, at) {
+            Ok(piece) => piece,
+            // An older master knows the text only.
+            Err(error) if at == 0 && error.code() == Some(ErrorCode::UnknownMethod) => {
+                let text = client.command_output(job, command)?;
+                session.print(&render_output(&text, &session.screen))?;
+                return Ok(Exit::Ok);
+            }
+            Err(error) => return Err(error.into()),
+        };
+        bytes += piece.bytes.len() as u64;
+        if is_raw {
+            session.print_bytes(&piece.bytes)?;
+        } else {
+            shown.extend_from_slice(&piece.bytes);
+        }
+        (from, printed) = (piece.next, piece.printed);
+    }
+    if !is_raw {
+        session.print(&render_output(&String::from_utf8_lossy(&shown), &session.screen))?;
+    }
+    if bytes == printed {
+        return Ok(Exit::Ok);
+    }
+    session.note(&format!(
+        "the first {bytes} of {printed} bytes were kept (output_bytes_max, exec.output_bytes_max)"
+    ));
+    Ok(Exit::JobFailed)
+}
+
+/// The text as it is; harmless on a terminal.
+pub fn render(text: &str, screen: &Screen) -> String {
+    screen.value(&json!(text))
+}
+
+/// What a command printed: in a pipe to the last byte, without a line end that it did not print.
+pub fn render_output(printed: &str, screen: &Screen) -> String {
+    match screen.json || screen.terminal {
+        true => screen.value(&json!(printed)),
+        false => printed.to_owned(),
+    }
+}

@@ -1,0 +1,157 @@
+//! `tiebeam follow`: look on while a job runs, or while anything happens.
+
+use super::execute::Execute;
+use super::job_result;
+use crate::cli::output::child_jobs::Parts;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::job_status;
+use crate::cli::output::progress::{self, Bar, POLL_INTERVAL};
+use crate::cli::output::screen::{Screen, Tone, tone_of};
+use crate::cli::session::Session;
+use crate::error::Error;
+use crate::{EventFilter, JobsFilter};
+use serde_json::Value;
+use std::time::Duration;
+
+/// Follow a job to its end, or everything that happens
+///
+/// With an id: prints each stage and command as it comes, and what commands print while they run
+/// on any node (of much at once its end), with a progress bar on a terminal, then the job's output;
+/// exits as `exec` does. Without: prints events until interrupted; with --since it first prints
+/// what came after that cursor. With -j: one JSON object per line.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "follow", verbatim_doc_comment)]
+pub struct Follow {
+    /// The job's id
+    #[arg(value_name = "ID")]
+    job: Option<String>,
+    /// List the job's parts in a pipe, too
+    #[arg(long)]
+    parts: bool,
+    /// Follow your newest job that is no read
+    #[arg(long, conflicts_with_all = ["job", "all", "kinds", "since"])]
+    last: bool,
+    /// Events of all jobs that you may see, not only of your own
+    #[arg(long, conflicts_with = "job")]
+    all: bool,
+    /// Only these kinds: stage, command, progress, config, node, cluster, master. Those that are
+    /// about no job (the last three) come only if they are named
+    #[arg(long, value_name = "KIND", value_delimiter = ',', conflicts_with = "job")]
+    kinds: Vec<String>,
+    /// Begin after this event
+    #[arg(long, value_name = "CURSOR", conflicts_with = "job")]
+    since: Option<String>,
+}
+
+impl Execute for Follow {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        if self.job.is_none() && !self.last {
+            return self.follow_events(session);
+        }
+        let parts =
+            (self.parts || session.screen.terminal && !session.screen.json).then(Parts::default);
+        follow_job(&session.job_or_newest(self.job)?, parts, session)
+    }
+}
+
+fn follow_job(job: &str, mut parts: Option<Parts>, session: &mut Session) -> Result<Exit, Failure> {
+    let client = session.client()?;
+    let bar = progress::wanted().then(Bar::new);
+    let mut seen = Value::Null;
+    // The first look is at once, so that there is something to see from the beginning.
+    let mut patience = Duration::ZERO;
+    loop {
+        let done = client.wait(job, Some(patience))?;
+        let info = client.info(job)?;
+        let mut new = job_status::new_facts(&seen, &info);
+        new.extend(job_status::new_output(&seen, &info));
+        let mut lines: String = new.iter().map(|fact| fact.render(job, &session.screen)).collect();
+        if let Some(parts) = &mut parts {
+            let news = parts.news(&info, &client, &session.screen)?;
+            lines.insert_str(if done { 0 } else { lines.len() }, &news);
+        }
+        match &bar {
+            Some(bar) if !lines.is_empty() => bar.above(|| session.print(&lines))?,
+            Some(_) => {}
+            None => session.print(&lines)?,
+        }
+        if done {
+            break;
+        }
+        // A job that ended since it was waited for needs no bar any more.
+        if let Some(bar) = bar.as_ref().filter(|_| info["outcome"].is_null()) {
+            bar.show(job, &info);
+        }
+        (seen, patience) = (info, POLL_INTERVAL);
+    }
+    drop(bar);
+    let result = client.result(job)?;
+    if session.screen.json {
+        let line = format!("{}\n", serde_json::json!(result));
+        session.print_end(&session.screen.text(&line))?;
+        return Ok(Exit::of_result(result.result_code));
+    }
+    job_result::print(&result, session)
+}
+
+impl Follow {
+    fn follow_events(self, session: &mut Session) -> Result<Exit, Failure> {
+        let jobs = if self.all { JobsFilter::All } else { JobsFilter::Mine };
+        let filter = EventFilter { jobs, kinds: self.kinds, since: self.since };
+        for event in session.client()?.events(filter) {
+            match event {
+                Ok(event) => session.print(&render_event(&event.value, &session.screen))?,
+                Err(Error::EventGap { from }) => {
+                    session.note(&format!("warning: events before {from} may be missing"));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+/// One event as a line.
+pub fn render_event(event: &Value, screen: &Screen) -> String {
+    if screen.json {
+        return screen.text(&format!("{event}\n")).into_owned();
+    }
+    let text = |key: &str| event[key].as_str().unwrap_or_default();
+    let (what, tone) = match text("kind") {
+        "stage" => {
+            let outcome = text("outcome");
+            let colon = if outcome.is_empty() { "" } else { ": " };
+            let line =
+                format!("{} {} {}{colon}{outcome}", text("job"), text("name"), text("stage"));
+            (line, tone_of(outcome))
+        }
+        "command" => {
+            let (job, command, result) = (text("job"), text("command"), text("result"));
+            (format!("{job} {command} on node {}: {result}", event["node"]), tone_of(result))
+        }
+        "config" => (format!("revision {} by {}", event["revision"], text("job")), Tone::Plain),
+        _ => (rest_of(event), Tone::Plain),
+    };
+    let what = screen.line(&what);
+    if screen.terminal {
+        let time = format!("{:<19}", screen.time(text("time")));
+        format!("{} {}\n", screen.dim(&time), screen.toned(&what, tone))
+    } else {
+        let line = [text("cursor"), text("time"), text("kind")].map(|cell| screen.line(cell));
+        format!("{}\t{what}\n", line.join("\t"))
+    }
+}
+
+/// The members of an event of another kind, but for those that every line shows.
+fn rest_of(event: &Value) -> String {
+    let rest = event.as_object().into_iter().flatten();
+    let shown = ["cursor", "kind", "time"];
+    let parts =
+        rest.filter(|(key, _)| !shown.contains(&key.as_str())).map(|(key, value)| match value {
+            Value::String(text) => format!("{key} {text}"),
+            other => format!("{key} {other}"),
+        });
+    let text = parts.collect::<Vec<_>>().join(", ");
+    format!("{}: {text}", event["kind"].as_str().unwrap_or_default())
+}

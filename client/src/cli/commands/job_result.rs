@@ -1,0 +1,110 @@
+//! How a job's result is printed: the output, and beside it what else there is to say.
+//!
+//! Standard output gets `result_output` (or a dry run's plan) and nothing else, so that it can be
+//! read by programs; warnings, lagging nodes and a job's error go to standard error.
+
+use crate::cli::output::diff;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::screen::print_stderr;
+use crate::cli::output::screen::{Screen, Tone, tone_of, warning_line};
+use crate::cli::session::Session;
+use serde_json::Value;
+use std::fmt::Write as _;
+use tiebeam_proto::ResultObject;
+use tiebeam_proto::outcome::UNFINISHED;
+
+/// What goes to standard output.
+pub fn output(result: &ResultObject, screen: &Screen) -> String {
+    match (&result.result_output, &result.result_plan) {
+        (Some(output), _) => screen.value(output),
+        (None, Some(plan)) => plan_text(plan, screen),
+        (None, None) if screen.json => screen.value(&Value::Null),
+        (None, None) => String::new(),
+    }
+}
+
+/// What goes to standard error.
+pub fn notes(result: &ResultObject, screen: &Screen) -> String {
+    let mut text = String::new();
+    for warning in &result.result_warnings {
+        text.push_str(&warning_line(warning, screen));
+    }
+    if let [first, rest @ ..] = result.result_nodes_pending.as_slice() {
+        let mut nodes = first.to_string();
+        rest.iter().for_each(|node| nodes.push_str(&format!(", {node}")));
+        let _ = writeln!(
+            text,
+            "{} not yet applied on: {nodes}",
+            screen.toned("pending:", Tone::Doubtful)
+        );
+    }
+    let job = screen.line(&result.result_jobid);
+    if result.result_code == UNFINISHED {
+        let _ = writeln!(text, "job {job} still runs; `tiebeam follow {job}` shows it");
+    } else if result.result_code != 0 {
+        let word = screen.toned(&screen.line(&result.result_name), tone_of(&result.result_name));
+        let _ = writeln!(text, "job {job} ended {word}: {}", screen.text(&result.result_desc));
+    }
+    text
+}
+
+/// Prints both and says how the program ends.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn print(result: &ResultObject, session: &mut Session) -> Result<Exit, Failure> {
+    let listed = result.result_output.as_ref().and_then(|all| {
+        crate::cli::output::listing::render(all, session.options.output, &session.screen)
+    });
+    let shown = listed.unwrap_or_else(|| output(result, &session.screen));
+    session.print_end(&shown)?;
+    let screen = Screen::of_stderr(false);
+    print_stderr(&notes(result, &screen));
+    if screen.terminal && !session.screen.json {
+        print_stderr(&asides(result, shown.is_empty(), session));
+    }
+    Ok(Exit::of_result(result.result_code))
+}
+
+/// What a person at a terminal is told beside the output: that it worked, if nothing else says so,
+/// and where the rest is of an output that was cut.
+fn asides(result: &ResultObject, is_silent: bool, session: &mut Session) -> String {
+    let job = &result.result_jobid;
+    if result.result_code == 0 && is_silent {
+        let revision = result.result_revision.map(|revision| format!(", revision {revision}"));
+        return format!("ok {job}{}\n", revision.unwrap_or_default());
+    }
+    if !result.result_output.as_ref().is_some_and(is_cut) {
+        return String::new();
+    }
+    let record = session.client().ok().and_then(|client| client.info(job).ok()).unwrap_or_default();
+    let commands = record["commands"].as_array().into_iter().flatten();
+    let cut = commands.filter(|command| command["truncated"] == true);
+    let names = cut.filter_map(|command| command["name"].as_str());
+    names.map(|name| format!("the whole: tiebeam file {job} --command {name}\n")).collect()
+}
+
+/// Whether some part of an output says that it is not all.
+fn is_cut(output: &Value) -> bool {
+    match output {
+        Value::Object(members) => {
+            members.get("truncated") == Some(&Value::Bool(true)) || members.values().any(is_cut)
+        }
+        _ => false,
+    }
+}
+
+fn plan_text(plan: &Value, screen: &Screen) -> String {
+    if screen.json {
+        return screen.value(plan);
+    }
+    let mut text = format!("against revision {}\n", screen.inline(&plan["base_revision"]));
+    let _ = write!(text, "{}", diff::render(&plan["diff"], screen));
+    for (label, key) in [("command", "commands"), ("lock", "locks")] {
+        for item in plan[key].as_array().into_iter().flatten() {
+            let _ = writeln!(text, "{} {}", screen.dim(label), screen.inline(item));
+        }
+    }
+    text
+}

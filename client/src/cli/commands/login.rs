@@ -1,0 +1,218 @@
+//! `tiebeam login` and `logout`: a token instead of a password in every call.
+
+use super::execute::Execute;
+use crate::cli::args::options::Options;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::prompt;
+use crate::cli::output::screen::Screen;
+use crate::cli::session::Session;
+use crate::cli::session::member_cache;
+use crate::cli::session::target::{self, ClientFile, Environment, Target};
+use crate::{Error, Secret, StartOptions, blocking};
+use serde_json::{Value, json};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tiebeam_proto::jobfile;
+
+/// Log in and keep a token, so that further calls need no flags
+///
+/// Asks for the password (or reads --password-file), and writes the addresses, the CA and the
+/// user to ~/.config/tiebeam/client.yaml and the token to a file beside it, readable by you only.
+/// It is for this cluster: a call to another one (--url, --ca) does not send it.
+///
+///   tiebeam login admin --url n11 --url n12 --ca ca.pem
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "login", verbatim_doc_comment)]
+pub struct Login {
+    /// The user; else --user, TIEBEAM_USER, the client file
+    #[arg(value_name = "NAME")]
+    name: Option<String>,
+    /// Seconds until the token ends; the daemon's default is 8 hours, its most 24
+    #[arg(long, value_name = "SECONDS")]
+    ttl: Option<u64>,
+}
+
+/// End the token of the last login
+///
+/// The token is refused from then on, on every node; its file is removed.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "logout", verbatim_doc_comment)]
+pub struct Logout {}
+
+impl Execute for Login {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let mut options = session.options.clone();
+        options.user = self.name.or(options.user);
+        let mut target = target::resolve(&options, &Environment::real(&options)?)?;
+        let user = target
+            .user
+            .take()
+            .ok_or_else(|| Failure::usage_hint("no user is named", "`tiebeam login NAME`"))?;
+        if target.urls.is_empty() {
+            return Err(Failure::usage_hint(
+                "a login needs an address; the local socket needs no login",
+                "--url https://HOST:20003 --ca FILE",
+            ));
+        }
+        let password = match target.password_file.take() {
+            Some(path) => Secret::read(&path).map_err(|source| Failure::File {
+                what: "read",
+                path,
+                source,
+            })?,
+            None => prompt::password(&format!("Password of {user}: "))?,
+        };
+        // An old token must not be sent, and its file may be gone.
+        target.token_file = None;
+        // Who it is says the password, whosever certificate the connection has.
+        target.lent = false;
+        let client = target.clone().client(&options)?;
+        let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
+        let file = keep(&options, &target, members(&client), &user, &login.token)?;
+        let reply = json!({"user": user, "expires": login.expires, "file": file});
+        session.print(&render(&reply, &session.screen))?;
+        Ok(Exit::Ok)
+    }
+}
+
+impl Execute for Logout {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        // It is about the token, whoever else is named and has a password or a certificate.
+        let mut options = Options { user: None, password_file: None, ..session.options.clone() };
+        let certificate = options.cert.take().zip(options.key.take());
+        let mut around = Environment::real(&options)?;
+        around.variables.retain(|name, _| name != "USER" && name != "PASSWORD_FILE");
+        let mut target = target::resolve(&options, &around)?;
+        target.certificate = certificate.or(target.certificate);
+        let Some(path) = target.token_file.clone() else {
+            return Err(match target.kept_for {
+                Some(kept_for) => Failure::usage_hint(
+                    format!("the kept login is for {kept_for}"),
+                    "name that cluster by --url and --ca",
+                ),
+                None => Failure::usage("there is no token: nobody is logged in"),
+            });
+        };
+        let token = Secret::read(&path).map_err(|source| Failure::File {
+            what: "read",
+            path: path.clone(),
+            source,
+        })?;
+        match target.client(&options)?.logout(&token) {
+            // A token that is refused has ended already.
+            Ok(()) | Err(Error::Login { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        std::fs::remove_file(&path).map_err(|source| Failure::File {
+            what: "remove",
+            path,
+            source,
+        })?;
+        session.print_value(&json!("logged out"))?;
+        Ok(Exit::Ok)
+    }
+}
+
+/// The addresses of all members: the token is good there, too.
+fn members(client: &blocking::Client) -> Vec<String> {
+    let listed = client.run("node_list", json!({}), &StartOptions::volatile());
+    member_cache::addresses(
+        &listed.ok().and_then(|result| result.result_output).unwrap_or_default(),
+    )
+}
+
+/// Writes the client file and the token beside it.
+fn keep(
+    options: &Options,
+    target: &Target,
+    members: Vec<String>,
+    user: &str,
+    token: &Secret,
+) -> Result<PathBuf, Failure> {
+    let file = target::login_file(options)?.ok_or_else(|| {
+        Failure::usage_hint(
+            "there is no home folder to keep the login in",
+            "set HOME, or XDG_CONFIG_HOME to a full path",
+        )
+    })?;
+    let folder = file.parent().unwrap_or(Path::new(".")).to_owned();
+    let failed = |path: &Path| {
+        let path = path.to_owned();
+        move |source| Failure::File { what: "write", path, source }
+    };
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&folder)
+        .map_err(failed(&folder))?;
+    let token_file = folder.join("token");
+    let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+    let content = ClientFile {
+        url: target.urls.clone(),
+        members,
+        ca: target.ca.as_ref().map(absolute),
+        user: Some(user.to_owned()),
+        token_file: Some(token_file.clone()),
+        // A cluster that wants certificates wants one with the token, too.
+        cert: target.certificate.as_ref().map(|(cert, _)| absolute(cert)),
+        key: target.certificate.as_ref().map(|(_, key)| absolute(key)),
+        ..ClientFile::default()
+    };
+    let content = serde_json::to_value(&content).map_err(|e| Failure::usage(e.to_string()))?;
+    let text = jobfile::yaml(&content);
+    if std::fs::read_to_string(&file).ok().as_deref() != Some(text.as_str()) {
+        // Whatever fails from here on, no token stands beside the addresses of another cluster.
+        match std::fs::remove_file(&token_file) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(failed(&token_file)(error));
+            }
+            _ => {}
+        }
+        write_private(&file, &text).map_err(failed(&file))?;
+    }
+    write_private(&token_file, token.expose()).map_err(failed(&token_file))?;
+    Ok(file)
+}
+
+/// Replaces a file by one that only its owner can read; never half of it.
+fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".{}", std::process::id()));
+    let next = PathBuf::from(name);
+    let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&next)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(&next, path)
+}
+
+/// `{user, expires, file}` as a sentence.
+pub fn render(reply: &Value, screen: &Screen) -> String {
+    if screen.json {
+        return screen.value(reply);
+    }
+    let text = |key: &str| screen.line(reply[key].as_str().unwrap_or_default()).into_owned();
+    let mut until = screen.time(&text("expires"));
+    if screen.terminal {
+        until.push_str(&format!(" {}", screen.zone()));
+    }
+    format!("logged in as {} until {until}, kept in {}\n", text("user"), text("file"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn what_is_kept_is_readable_by_its_owner_only() {
+        let path = std::env::temp_dir().join(format!("tiebeam-token-{}", std::process::id()));
+        write_private(&path, "one").unwrap();
+        write_private(&path, "two").unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "two");
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        std::fs::remove_file(&path).unwrap();
+    }
+}

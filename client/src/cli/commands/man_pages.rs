@@ -1,0 +1,26 @@
+//! `tiebeam man-pages`: the help texts as manual pages, for packages.
+
+use super::execute::Execute;
+use crate::cli::commands;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::session::Session;
+use std::path::PathBuf;
+
+/// Write a manual page for each command
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "man-pages", hide = true)]
+pub struct ManPages {
+    /// The folder
+    #[arg(value_name = "DIR")]
+    path: PathBuf,
+}
+
+impl Execute for ManPages {
+    fn run(self, _: &mut Session) -> Result<Exit, Failure> {
+        let written = clap_mangen::generate_to(commands::root_shown(), &self.path);
+        written
+            .map_err(|source| Failure::File { what: "write", path: self.path, source })
+            .and(Ok(Exit::Ok))
+    }
+}

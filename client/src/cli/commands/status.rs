@@ -1,0 +1,165 @@
+//! `tiebeam status`: is the cluster well?
+
+use super::execute::Execute;
+use crate::StartOptions;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::screen::{Screen, Tone, tone_of};
+use crate::cli::session::Session;
+use serde_json::{Value, json};
+use std::fmt::Write as _;
+
+/// Seconds to go on unless `--retry-for` is shorter: who asks for the state wants it now.
+const PATIENCE: u64 = 3;
+/// Columns of the members' table.
+const COLUMNS: [&str; 6] = ["id", "name", "address", "seat", "state", "version"];
+
+/// Show the cluster: master, revision, members, and which of them answer here
+///
+/// Asks every configured address for its health, and the cluster for `cluster_info`. On a node,
+/// as root, it needs no flags: it uses the local socket. Exit status 4 if there is no master.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "status", verbatim_doc_comment)]
+pub struct Status {}
+
+impl Execute for Status {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        session.options.retry_for = session.options.retry_for.min(PATIENCE);
+        let client = session.client()?;
+        let health = client.health().into_iter().map(|(address, answer)| match answer {
+            Ok(said) => json!({"address": address, "ready": said.ready, "detail": said.detail}),
+            Err(error) => json!({"address": address, "ready": false, "error": reason(&error)}),
+        });
+        let health: Vec<Value> = health.collect();
+        let info = client.run("cluster_info", json!({}), &StartOptions::volatile());
+        let (cluster, failed) = match info {
+            Ok(result) => (result.result_output.unwrap_or_default(), None),
+            Err(error) => (Value::Null, Some(error)),
+        };
+        let mut members = Vec::new();
+        if session.screen.terminal && !session.screen.json && cluster.is_object() {
+            let read = |job| client.run(job, json!({}), &StartOptions::volatile()).ok();
+            let output = |job| read(job).and_then(|one| one.result_output).unwrap_or_default();
+            members = rows_of(&cluster, &output("node_list"), &output("node_state"));
+        }
+        session.print(&render(&cluster, &members, &health, &session.screen))?;
+        match failed {
+            Some(error) => Err(error.into()),
+            None => Ok(Exit::Ok),
+        }
+    }
+}
+
+fn reason(error: &crate::Error) -> String {
+    let mut deepest: &dyn std::error::Error = error;
+    while let Some(below) = deepest.source() {
+        deepest = below;
+    }
+    deepest.to_string()
+}
+
+/// The members' table: what `cluster_info`, `node_list` and `node_state` say of each.
+pub fn rows_of(cluster: &Value, nodes: &Value, states: &Value) -> Vec<Value> {
+    let members = cluster["members"].as_object().into_iter().flatten();
+    let row = |(id, role): (&String, &Value)| {
+        json!({
+            "id": id,
+            "name": nodes[id]["name"],
+            "address": nodes[id]["address"],
+            "seat": role,
+            "state": states[id],
+            "version": cluster["versions"][id],
+        })
+    };
+    members.map(row).collect()
+}
+
+/// `cluster_info`'s output (null if it could not be had), the members, and their health.
+pub fn render(cluster: &Value, members: &[Value], health: &[Value], screen: &Screen) -> String {
+    if screen.json || !screen.terminal {
+        return screen.value(&json!({"cluster": cluster, "reached": health}));
+    }
+    let mut text = String::new();
+    if cluster.is_object() {
+        let _ = write!(text, "{}", cluster_text(cluster, members, screen));
+    }
+    let _ = writeln!(text, "{}", screen.bold("reached from here"));
+    for member in health {
+        let address = screen.line(member["address"].as_str().unwrap_or_default());
+        let word = match (member["ready"].as_bool(), member["error"].as_str()) {
+            (Some(true), _) => screen.toned("ready", Tone::Good),
+            (_, Some(error)) => screen.toned(&screen.line(error), Tone::Bad),
+            _ => screen.toned("not ready", Tone::Doubtful),
+        };
+        let _ = writeln!(text, "  {address}  {word}");
+    }
+    text
+}
+
+fn cluster_text(cluster: &Value, members: &[Value], screen: &Screen) -> String {
+    let mut text = String::new();
+    let name = screen.line(cluster["name"].as_str().unwrap_or_default());
+    let _ = writeln!(text, "{} {name}", screen.bold("cluster"));
+    for key in ["master", "term", "revision"] {
+        if !cluster[key].is_null() {
+            let _ = writeln!(text, "  {key:<9} {}", screen.inline(&cluster[key]));
+        }
+    }
+    let is_well = cluster["health"]["ok"] == true;
+    let tone = if is_well { Tone::Good } else { Tone::Bad };
+    let word = screen.toned(if is_well { "ok" } else { "not ok" }, tone);
+    let _ = writeln!(text, "  {:<9} {word}", "health");
+    for problem in cluster["health"]["problems"].as_array().into_iter().flatten() {
+        let _ = writeln!(text, "    {}", screen.inline(problem));
+    }
+    if !members.is_empty() {
+        let (word, tone) = match spare_voters(members) {
+            0 => ("no other failure".to_owned(), Tone::Doubtful),
+            1 => ("the loss of 1 voter".to_owned(), Tone::Good),
+            spare => (format!("the loss of {spare} voters"), Tone::Good),
+        };
+        let _ = writeln!(text, "  {:<9} {}", "survives", screen.toned(&word, tone));
+    }
+    let cells = |member: &Value| COLUMNS.map(|column| cell(&member[column], screen)).into();
+    let rows: Vec<Vec<_>> = members.iter().map(cells).collect();
+    if !rows.is_empty() {
+        text.push_str(&screen.rows(&COLUMNS, &rows));
+    }
+    text
+}
+
+/// How many of the voters that are online may go before nothing can be changed any more.
+fn spare_voters(members: &[Value]) -> usize {
+    let voters = || members.iter().filter(|member| member["seat"] == "voter");
+    // A suspended node runs no commands and votes all the same.
+    let votes = |member: &&Value| member["state"] == "online" || member["state"] == "suspended";
+    voters().filter(votes).count().saturating_sub(voters().count() / 2 + 1)
+}
+
+fn cell(value: &Value, screen: &Screen) -> (String, Tone) {
+    let text = if value.is_null() { String::new() } else { screen.inline(value) };
+    let tone = tone_of(&text);
+    (text, tone)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn voters_to_spare_are_those_above_a_majority() {
+        let spare = |states: &[&str]| {
+            let voter = |state| json!({"seat": "voter", "state": state});
+            let mut members: Vec<Value> = states.iter().map(voter).collect();
+            members.push(json!({"seat": "learner", "state": "online"}));
+            spare_voters(&members)
+        };
+        let (on, off) = ("online", "offline");
+        assert_eq!(spare(&[on]), 0);
+        assert_eq!(spare(&[on, on]), 0);
+        assert_eq!(spare(&[on, "suspended", on]), 1);
+        assert_eq!(spare(&[on, on, off]), 0);
+        assert_eq!(spare(&[on, off, off]), 0);
+        assert_eq!(spare(&[on, on, on, on, on]), 2);
+    }
+}

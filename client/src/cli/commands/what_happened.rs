@@ -1,0 +1,115 @@
+//! `tiebeam what-happened`: the answer first, then everything in order.
+
+use super::execute::Execute;
+use super::job_result;
+use crate::StartOptions;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::screen::print_stderr;
+use crate::cli::output::screen::{Screen, Tone};
+use crate::cli::session::Session;
+use serde_json::{Value, json};
+
+/// Tell what happened: the answer first, then everything in order
+///
+/// ABOUT is a path of the configuration, a node, a user or a job. Without it, the answer is what
+/// went wrong. Looks that changed nothing are left out. A time behind `~` was told by a clock that
+/// was off, and is corrected.
+///
+///   tiebeam what-happened --since 1h
+///   tiebeam what-happened app/web/port
+///   tiebeam what-happened n12 --since yesterday
+///   tiebeam what-happened 11.951
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "what-happened", verbatim_doc_comment)]
+pub struct WhatHappened {
+    /// What it is about, e.g. app/web, n12, alice or 11.951
+    #[arg(value_name = "ABOUT")]
+    about: Option<String>,
+    /// Only what happened at this time or later: 2h, yesterday, "2026-12-22 14:30", or RFC 3339
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Only what happened at this time or before
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+    /// At most so many rows, the newest
+    #[arg(long, short = 'n', value_name = "NUMBER", default_value_t = 200)]
+    limit: u64,
+}
+
+impl Execute for WhatHappened {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let time =
+            |text: &Option<String>| text.as_deref().map(crate::cli::args::time::read).transpose();
+        let given = [
+            ("about", json!(self.about)),
+            ("since", json!(time(&self.since)?)),
+            ("until", json!(time(&self.until)?)),
+            ("limit", json!(self.limit)),
+        ];
+        let given = given.into_iter().filter(|(_, value)| !value.is_null());
+        let asked = given.map(|(name, value)| (name.to_owned(), value)).collect();
+        let options = StartOptions::default();
+        let result = session.client()?.run("what_happened", Value::Object(asked), &options)?;
+        print_stderr(&job_result::notes(&result, &Screen::of_stderr(false)));
+        session.print(&render(&result.result_output.unwrap_or_default(), &session.screen))?;
+        Ok(Exit::Ok)
+    }
+}
+
+/// The answers, then the rows.
+pub fn render(report: &Value, screen: &Screen) -> String {
+    if screen.json {
+        return screen.value(report);
+    }
+    let list = |key: &str| report[key].as_array().cloned().unwrap_or_default();
+    let mut text = String::new();
+    for answer in list("answers") {
+        text.push_str(&screen.line(&with_times(answer.as_str().unwrap_or_default(), screen)));
+        text.push('\n');
+    }
+    let rows: Vec<Vec<_>> = list("rows").iter().map(|one| row(one, screen)).collect();
+    if !rows.is_empty() {
+        let time = format!("time ({})", screen.zone());
+        text.push_str(&screen.rows(&[&time, "who", "what", ""], &rows));
+    }
+    if let Some(left @ 1..) = report["left_out"].as_u64() {
+        text.push_str(&format!("{left} older rows are left out: --limit, --until\n"));
+    }
+    text
+}
+
+fn row(row: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+    let cell = |key: &str| row[key].as_str().unwrap_or_default().to_owned();
+    let mark = if row["off_s"].is_null() { "" } else { "~" };
+    let count = row["count"].as_u64().map(|count| format!(" ({count} times)")).unwrap_or_default();
+    let tone = if row["kind"] == "failed" { Tone::Bad } else { Tone::Plain };
+    let mut cells = vec![
+        (format!("{mark}{}", screen.time(&cell("time"))), Tone::Plain),
+        (cell("who"), Tone::Plain),
+        (cell("what"), Tone::Plain),
+        (format!("{}{count}", with_times(&cell("text"), screen)), tone),
+    ];
+    let more = [cell("job"), cell("reason")];
+    match cells.last_mut().filter(|_| screen.terminal) {
+        // People read on; programs want columns.
+        Some((text, _)) => more.iter().filter(|part| !part.is_empty()).for_each(|part| {
+            text.push_str(if text.is_empty() { "" } else { "  " });
+            text.push_str(part);
+        }),
+        None => cells.extend(more.map(|part| (part, Tone::Plain))),
+    }
+    cells
+}
+
+/// A text with its times as the screen shows them.
+fn with_times(text: &str, screen: &Screen) -> String {
+    let word = |word: &str| {
+        let time = word.trim_end_matches(['.', ',', ':', ';', ')']);
+        match tiebeam_proto::time::Time::parse(time) {
+            Some(_) => format!("{}{}", screen.time(time), &word[time.len()..]),
+            None => word.to_owned(),
+        }
+    };
+    text.split(' ').map(word).collect::<Vec<_>>().join(" ")
+}

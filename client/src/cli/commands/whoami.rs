@@ -1,0 +1,18 @@
+//! `tiebeam whoami`: as whom the cluster takes this caller.
+
+use super::execute::Execute;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::failure::Failure;
+use crate::cli::session::Session;
+
+/// Show as whom you are logged in, by what, and until when
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "whoami", verbatim_doc_comment)]
+pub struct Whoami {}
+
+impl Execute for Whoami {
+    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+        let state = session.client()?.state()?;
+        session.print_value(&state).and(Ok(Exit::Ok))
+    }
+}

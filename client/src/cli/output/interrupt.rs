@@ -1,0 +1,84 @@
+//! Ctrl-C while a job runs: the job is the cluster's and goes on, and its user is told its id.
+//!
+//! One thread waits for the signal. In a pipe it matters as much as at a terminal: a script that is
+//! stopped leaves a job behind that somebody has to find.
+
+use indicatif::ProgressBar;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Exit status after an interrupt, as shells have it.
+const INTERRUPTED: i32 = 130;
+/// How long an interrupt waits for the id of a job that is being started.
+const ID_WAIT: Duration = Duration::from_secs(2);
+
+/// What an interrupt has to know. A clone is the same.
+#[derive(Clone, Debug, Default)]
+pub struct Interrupt(Arc<Mutex<Known>>);
+
+#[derive(Debug, Default)]
+struct Known {
+    job: Option<String>,
+    bar: Option<ProgressBar>,
+    /// The job has ended: what is interrupted is the output.
+    over: bool,
+}
+
+impl Interrupt {
+    /// Follows the signal from now on. Without a thread to spare an interrupt ends the program as
+    /// ever, only silently.
+    pub fn follow() -> Interrupt {
+        let interrupt = Interrupt::default();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        if let Ok(runtime) = runtime {
+            let known = interrupt.clone();
+            std::thread::spawn(move || {
+                if runtime.block_on(tokio::signal::ctrl_c()).is_ok() {
+                    known.tell();
+                    std::process::exit(INTERRUPTED);
+                }
+            });
+        }
+        interrupt
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The job has this id.
+    pub fn is_job(&self, id: &str) {
+        self.known().job = Some(id.to_owned());
+    }
+
+    /// This bar is to go before anything is printed.
+    pub fn has_bar(&self, bar: &ProgressBar) {
+        self.known().bar = Some(bar.clone());
+    }
+
+    /// The job has ended.
+    pub fn is_over(&self) {
+        self.known().over = true;
+    }
+
+    fn tell(&self) {
+        let until = Instant::now() + ID_WAIT;
+        while self.known().job.is_none() && !self.known().over && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let known = self.known();
+        if let Some(bar) = &known.bar {
+            bar.finish_and_clear();
+        }
+        if known.over {
+            return;
+        }
+        crate::cli::output::screen::print_stderr(&match &known.job {
+            Some(job) => format!(
+                "job {job} goes on: `tiebeam follow {job}` shows it, `tiebeam cancel {job}` stops \
+                 it\n"
+            ),
+            None => "no answer yet: `tiebeam history` tells whether the job was made\n".to_owned(),
+        });
+    }
+}

@@ -1,0 +1,81 @@
+//! The cluster's members, remembered from one run of the program to the next.
+//!
+//! `TIEBEAM_URL` may name one member, and that one may be down. So each run keeps the addresses of
+//! all members in the user's cache folder, by the CA and the first address; no login is among them.
+//! Members are verified by the same CA, wherever their address comes from. That the folder cannot
+//! be written is nobody's concern.
+
+use super::target::{Target, home};
+use crate::{StartOptions, blocking};
+use serde_json::{Value, json};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::PathBuf;
+use std::time::Duration;
+use tiebeam_proto::canonical;
+
+/// How long a list holds: clusters change their members by hand.
+const AGE_MAX: Duration = Duration::from_secs(600);
+/// Addresses of a list: 7 voters and 64 learners are all that a cluster can have.
+const MEMBERS_MAX: usize = 71;
+
+/// The list of one cluster.
+#[derive(Clone, Debug)]
+pub struct MemberCache(PathBuf);
+
+impl MemberCache {
+    /// The list for a target; none for a socket, or without a home folder.
+    pub fn of(target: &Target) -> Option<MemberCache> {
+        let (first, ca) = (target.urls.first()?, std::fs::read(target.ca.as_ref()?).ok()?);
+        let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+        let cache =
+            cache.filter(|path| path.is_absolute()).or_else(|| Some(home()?.join(".cache")));
+        let ca = String::from_utf8_lossy(&ca).into_owned();
+        let name = canonical::hex(&canonical::digest(&json!([ca, first])));
+        Some(MemberCache(cache?.join("tiebeam/members").join(name)))
+    }
+
+    /// The addresses that were there last.
+    pub fn addresses(&self) -> Vec<String> {
+        let text = std::fs::read_to_string(&self.0).unwrap_or_default();
+        text.lines().take(MEMBERS_MAX).map(str::to_owned).collect()
+    }
+
+    fn is_fresh(&self) -> bool {
+        let changed = std::fs::metadata(&self.0).and_then(|found| found.modified());
+        changed.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < AGE_MAX))
+    }
+
+    /// Asks the cluster for its members and keeps them, unless it was asked just before.
+    pub fn renew(&self, client: &blocking::Client) {
+        // Asked for nothing, a call is one too many in each run.
+        if self.is_fresh() || !self.is_writable() {
+            return;
+        }
+        let listed = client.run("node_list", json!({}), &StartOptions::volatile());
+        let addresses =
+            addresses(&listed.ok().and_then(|one| one.result_output).unwrap_or_default());
+        if !addresses.is_empty() {
+            let _ = self.write(&addresses.join("\n"));
+        }
+    }
+
+    fn is_writable(&self) -> bool {
+        let folder = self.0.parent().unwrap_or(&self.0);
+        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
+        made.is_ok() && rustix::fs::access(folder, rustix::fs::Access::WRITE_OK).is_ok()
+    }
+
+    fn write(&self, text: &str) -> std::io::Result<()> {
+        let next = self.0.with_extension(std::process::id().to_string());
+        let mut options = std::fs::File::options();
+        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+        std::io::Write::write_all(&mut file, text.as_bytes())?;
+        std::fs::rename(&next, &self.0)
+    }
+}
+
+/// The addresses in the output of `node_list`.
+pub fn addresses(nodes: &Value) -> Vec<String> {
+    let addresses = nodes.as_object().into_iter().flatten().map(|(_, node)| &node["address"]);
+    addresses.filter_map(|address| address.as_str().map(str::to_owned)).collect()
+}

@@ -1,0 +1,149 @@
+//! What a running command has at hand: the options, the screen, and a client once it is needed.
+
+pub mod member_cache;
+pub mod target;
+
+use super::args::options::Options;
+use super::output::failure::Failure;
+use super::output::screen::Screen;
+use super::output::screen::print_stderr;
+use super::session::member_cache::MemberCache;
+use crate::blocking;
+use crate::error::Error;
+use serde_json::{Value, json};
+use std::io::Write;
+
+/// The state of one run of the program.
+#[derive(Debug)]
+pub struct Session {
+    /// The options that every command has.
+    pub options: Options,
+    /// Standard output.
+    pub screen: Screen,
+    client: Option<blocking::Client>,
+    kept_for: Option<String>,
+    members: Option<MemberCache>,
+}
+
+impl Session {
+    /// A session without a connection.
+    pub fn new(options: Options, screen: Screen) -> Session {
+        Session { options, screen, client: None, kept_for: None, members: None }
+    }
+
+    /// The client, made at first use from flags, environment and client file.
+    ///
+    /// # Errors
+    /// No target, or one that cannot be used.
+    pub fn client(&mut self) -> Result<blocking::Client, Failure> {
+        if self.client.is_none() {
+            let around = target::Environment::real(&self.options)?;
+            let mut target = target::resolve(&self.options, &around)?;
+            // At a socket nobody can log in.
+            self.kept_for = target.kept_for.clone().filter(|_| target.socket.is_none());
+            self.members = MemberCache::of(&target);
+            target.urls.extend(self.members.iter().flat_map(MemberCache::addresses));
+            self.client = Some(target.client(&self.options)?);
+        }
+        self.client.clone().ok_or(Failure::Call(Error::NoAddress))
+    }
+
+    /// Keeps the addresses of the members for the next run, in which this one may be down.
+    pub fn remember_members(&self) {
+        if let (Some(members), Some(client)) = (&self.members, &self.client) {
+            members.renew(client);
+        }
+    }
+
+    /// A command's failure; one for the lack of a login says where the login is that is kept.
+    pub fn explained(&self, failure: Failure) -> Failure {
+        let Some(kept_for) = &self.kept_for else { return failure };
+        match failure {
+            Failure::Call(Error::Login { address }) => {
+                target::logged_in_elsewhere(&address, kept_for)
+            }
+            failure => failure,
+        }
+    }
+
+    /// Prints text that is already rendered.
+    ///
+    /// # Errors
+    /// Standard output cannot be written, e.g. as its reader went away.
+    pub fn print(&self, text: &str) -> Result<(), Failure> {
+        self.print_bytes(text.as_bytes())
+    }
+
+    /// Prints bytes as they are.
+    ///
+    /// # Errors
+    /// As [`print`](Self::print).
+    pub fn print_bytes(&self, bytes: &[u8]) -> Result<(), Failure> {
+        let mut out = std::io::stdout().lock();
+        out.write_all(bytes)
+            .and_then(|()| out.flush())
+            .map_err(|source| Failure::Terminal { what: "write to standard output", source })
+    }
+
+    /// Prints what a job came to. That the reader went away changes nothing of that, so the exit
+    /// status is still the job's.
+    ///
+    /// # Errors
+    /// Standard output cannot be written.
+    pub fn print_end(&self, text: &str) -> Result<(), Failure> {
+        match self.print(text) {
+            Err(failure) if failure.is_broken_pipe() => Ok(()),
+            printed => printed,
+        }
+    }
+
+    /// Prints a value: YAML or a bare string, JSON with `-j`.
+    ///
+    /// # Errors
+    /// As [`print`](Self::print).
+    pub fn print_value(&self, value: &Value) -> Result<(), Failure> {
+        self.print(&self.screen.value(value))
+    }
+
+    /// Prints a line on standard error.
+    pub fn note(&self, text: &str) {
+        let screen = Screen::of_stderr(false);
+        print_stderr(&format!("{}\n", screen.text(text)));
+    }
+
+    /// Prints warnings on standard error.
+    pub fn warn(&self, warnings: Vec<String>) {
+        let screen = Screen::of_stderr(false);
+        for warning in warnings {
+            print_stderr(&crate::cli::output::screen::warning_line(&warning, &screen));
+        }
+    }
+}
+
+impl Session {
+    /// The job that is named, or else the caller's newest one that is neither a read nor a part.
+    pub fn job_or_newest(&mut self, named: Option<String>) -> Result<String, Failure> {
+        if let Some(job) = named {
+            return Ok(job);
+        }
+        let client = self.client()?;
+        let filter = [
+            ("user".to_owned(), client.state()?["user"].take()),
+            ("limit".to_owned(), json!(1000)),
+        ];
+        for page in client.history_pages(filter.into_iter().collect()) {
+            let is_own = |record: &Value| {
+                record["stage"].is_string() && record["kind"] != "read" && record["whole"].is_null()
+            };
+            let ids = page?
+                .records
+                .into_iter()
+                .filter(is_own)
+                .filter_map(|record| Some(record["job"].as_str()?.to_owned()));
+            if let Some(id) = ids.max_by_key(|id| id.rsplit('.').next()?.parse::<u64>().ok()) {
+                return Ok(id);
+            }
+        }
+        Err(Failure::usage_hint("you have no job yet", "name one by its id"))
+    }
+}

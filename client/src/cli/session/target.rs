@@ -1,0 +1,455 @@
+//! Which cluster, and who asks: flags, then `TIEBEAM_*`, then the client file, then the socket.
+//!
+//! Owns the order and the client file's form. Resolving is pure; what it looks at is handed in as
+//! [`Environment`]. The login that the file names is for the file's addresses and CA: it is not
+//! sent to another cluster.
+
+use crate::address::Address;
+use crate::cli::args::options::Options;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::progress;
+use crate::error::Error;
+use crate::{ClientBuilder, blocking};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tiebeam_proto::{ErrorCode, RpcError};
+
+/// Where a node keeps its socket unless `TIEBEAM_SOCKET` says otherwise.
+pub const SOCKET: &str = "/var/lib/tiebeam/tiebeam.sock";
+
+/// `~/.config/tiebeam/client.yaml`, as `tiebeam login` writes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ClientFile {
+    /// Members' addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub url: Vec<String>,
+    /// The addresses that all members had at the login: it is good there, too. In a file without
+    /// them the login is for `url` only.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<String>,
+    /// The cluster's CA.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+    /// The user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// A file with the password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password_file: Option<PathBuf>,
+    /// A file with a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<PathBuf>,
+    /// A client certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cert: Option<PathBuf>,
+    /// Its key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+}
+
+/// What resolving looks at.
+#[derive(Clone, Debug, Default)]
+pub struct Environment {
+    /// The `TIEBEAM_*` variables by the part after the underscore, e.g. `URL`.
+    pub variables: BTreeMap<String, String>,
+    /// The client file.
+    pub file: ClientFile,
+    /// Whether flags or variables name another CA than the client file.
+    pub other_ca: bool,
+    /// The local node's socket, if there is one.
+    pub socket: Option<PathBuf>,
+}
+
+/// Time after which a person is told what the program waits for.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// What was found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Target {
+    /// Members' addresses; empty with a socket.
+    pub urls: Vec<String>,
+    /// A local node's socket.
+    pub socket: Option<PathBuf>,
+    /// The CA.
+    pub ca: Option<PathBuf>,
+    /// The user.
+    pub user: Option<String>,
+    /// A file with the password.
+    pub password_file: Option<PathBuf>,
+    /// A file with a token.
+    pub token_file: Option<PathBuf>,
+    /// Client certificate and key.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+    /// Whether the certificate is that of the client file's user, and another one asks without a
+    /// password: then it is not shown, for the call would be made as the former.
+    pub lent: bool,
+    /// What the client file's login is for, if it was left out because this is another cluster.
+    pub kept_for: Option<String>,
+}
+
+impl Environment {
+    /// The process's own.
+    ///
+    /// # Errors
+    /// The client file or a variable cannot be read.
+    pub fn real(options: &Options) -> Result<Environment, Failure> {
+        let mut variables = own_variables()?;
+        // A path that somebody named is meant, also while the node behind it still starts.
+        let named = variables.get("SOCKET").map(PathBuf::from);
+        let socket = named.or_else(|| Some(PathBuf::from(SOCKET)).filter(|path| path.exists()));
+        let mut file =
+            login_file(options)?.map_or(Ok(ClientFile::default()), |path| read_file(&path))?;
+        // A mistyped name must not fall back to the cluster of the variables or the local socket.
+        if let Some(name) = cluster(options)
+            && file.url.is_empty()
+            && options.url.is_empty()
+            && (options.cluster.is_some() || named_urls(options, &variables).is_empty())
+        {
+            let hint = format!("tiebeam login NAME --cluster {name} --url URL --ca FILE");
+            return Err(Failure::usage_hint(
+                format!("no login is kept for the cluster {name}"),
+                hint,
+            ));
+        }
+        // A flag outweighs variables, which may be those of another cluster.
+        if options.cluster.is_some() && !file.url.is_empty() {
+            variables.clear();
+        }
+        // `tiebeam logout` removes the token. A call without a login is told to log in.
+        file.token_file = file.token_file.filter(|path| path.exists());
+        let named = options.ca.clone().or_else(|| variables.get("CA").map(PathBuf::from));
+        let both = named.as_ref().zip(file.ca.as_ref());
+        let other_ca = both.is_some_and(|(named, kept)| !is_same_file(named, kept));
+        if options.socket.is_none() && !other_ca {
+            file.learn_names(&named_urls(options, &variables));
+        }
+        Ok(Environment { variables, file, other_ca, socket })
+    }
+}
+
+/// The process's `TIEBEAM_*` variables that are not empty. What else is there may be no text.
+fn own_variables() -> Result<BTreeMap<String, String>, Failure> {
+    let mut variables = BTreeMap::new();
+    for (key, value) in std::env::vars_os() {
+        if let Some(name) = key.to_str().and_then(|key| key.strip_prefix("TIEBEAM_")) {
+            let value = value.into_string();
+            let value = value.map_err(|_| Failure::usage(format!("TIEBEAM_{name} is no UTF-8")))?;
+            variables.insert(name.to_owned(), value);
+        }
+    }
+    variables.retain(|_, value| !value.is_empty());
+    Ok(variables)
+}
+
+/// The addresses that flags name, or else the variables.
+fn named_urls(options: &Options, variables: &BTreeMap<String, String>) -> Vec<String> {
+    if !options.url.is_empty() {
+        return options.url.clone();
+    }
+    let text = variables.get("URL").map_or("", String::as_str);
+    listed(text)
+}
+
+/// The addresses in a variable.
+fn listed(text: &str) -> Vec<String> {
+    text.split([',', ' ']).filter(|url| !url.is_empty()).map(str::to_owned).collect()
+}
+
+/// Whether two names lead to the same content.
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let read = |path: &Path| std::fs::read(path).ok();
+    one == other || read(one).is_some_and(|content| read(other) == Some(content))
+}
+
+impl ClientFile {
+    /// Whether the file is about the cluster with these addresses. They are given as members of
+    /// one, so one of them that it knows tells. Without an address of its own it is about any.
+    fn knows(&self, urls: &[String]) -> bool {
+        let read = |url: &String| Address::parse(url).ok();
+        let known: Vec<Address> = self.url.iter().chain(&self.members).filter_map(read).collect();
+        let is_known = |url: &String| read(url).is_some_and(|address| known.contains(&address));
+        self.url.is_empty() || urls.iter().any(is_known)
+    }
+
+    /// Where its cluster is: the address of the login first, then the others that it had, for when
+    /// that one is down.
+    fn urls(&self) -> Vec<String> {
+        let mut urls = self.url.clone();
+        for member in self.members.iter().filter(|_| !self.url.is_empty()) {
+            let address = Address::parse(member).ok();
+            if !urls.iter().any(|url| Address::parse(url).ok() == address) {
+                urls.push(member.clone());
+            }
+        }
+        urls
+    }
+
+    /// Takes those of these addresses for members' that lead to one: the cluster mostly tells
+    /// numbers, and people type names.
+    fn learn_names(&mut self, urls: &[String]) {
+        if self.login_for().is_none() || self.knows(urls) {
+            return;
+        }
+        for url in urls {
+            let numbers = Address::parse(url).map(|address| address.numbers()).unwrap_or_default();
+            if self.knows(&numbers) {
+                self.members.push(url.clone());
+            }
+        }
+    }
+
+    /// What its login is for, if it names one.
+    fn login_for(&self) -> Option<String> {
+        let mut places = self.url.clone();
+        places.extend(self.ca.iter().map(|ca| format!("CA {}", ca.display())));
+        let names = [&self.token_file, &self.password_file, &self.cert];
+        names.iter().any(|name| name.is_some()).then(|| places.join(", "))
+    }
+}
+
+/// Why nobody is logged in at an address although the client file names a login: that is for
+/// another cluster.
+pub fn logged_in_elsewhere(address: &str, kept_for: &str) -> Failure {
+    let text = format!("nobody is logged in at {address}: the kept login is for {kept_for}");
+    let hint = format!("`tiebeam login NAME --url {address} --ca FILE` logs in there");
+    Failure::Call(Error::Rpc(RpcError::new(ErrorCode::LoginRequired, text).hint(hint)))
+}
+
+/// Where the client file is: `$XDG_CONFIG_HOME` or `~/.config`, `tiebeam/client.yaml`. None
+/// without a home folder: a file in whatever folder one stands in is nobody's.
+pub fn client_file() -> Option<PathBuf> {
+    let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
+    let folder = folder.filter(|path| path.is_absolute());
+    Some(folder.or_else(|| Some(home()?.join(".config")))?.join("tiebeam/client.yaml"))
+}
+
+/// The user's home folder: `$HOME`, or what the user database says.
+pub fn home() -> Option<PathBuf> {
+    std::env::home_dir().filter(|path| path.is_absolute())
+}
+
+fn read_file(path: &Path) -> Result<ClientFile, Failure> {
+    match std::fs::read_to_string(path) {
+        Ok(text) if text.trim().is_empty() => Ok(ClientFile::default()),
+        Ok(text) => tiebeam_proto::yaml::from_str(&text).map_err(|error| {
+            Failure::usage(format!("{} is not as it should be: {error}", path.display()))
+        }),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(ClientFile::default()),
+        Err(source) => Err(Failure::File { what: "read", path: path.into(), source }),
+    }
+}
+
+/// Finds the target. Each value is taken from the first place that has it; a password and a token
+/// stand for each other, so a password given by flag is not overruled by a token of the file. Who
+/// names another user than the file does, or a certificate to log in with, is not the file's user;
+/// and another cluster than the file's gets nothing of its login.
+///
+/// # Errors
+/// No place names an address.
+pub fn resolve(options: &Options, around: &Environment) -> Result<Target, Failure> {
+    let variable = |key: &str| around.variables.get(key).cloned();
+    let path = |key: &str| variable(key).map(PathBuf::from);
+    let file = &around.file;
+    let mut target = Target {
+        ca: options.ca.clone().or(path("CA")).or(file.ca.clone()),
+        user: options.user.clone().or(variable("USER")).or(file.user.clone()),
+        ..Target::default()
+    };
+    let named = named_urls(options, &around.variables);
+    if let Some(socket) = &options.socket {
+        target.socket = Some(socket.clone());
+    } else if let Some(urls) = [named, file.urls()].into_iter().find(|urls| !urls.is_empty()) {
+        target.urls = urls;
+        // Who sets the address in the environment can name the other members there, too.
+        if options.url.is_empty() {
+            let more = listed(&variable("MEMBERS").unwrap_or_default());
+            target.urls.extend(more.into_iter().filter(|_| variable("URL").is_some()));
+        }
+    } else if let Some(socket) = &around.socket {
+        target.socket = Some(socket.clone());
+    } else {
+        return Err(Failure::Call(Error::NoAddress));
+    }
+    let known = target.socket.is_none() && !around.other_ca && file.knows(&target.urls);
+    let other = file.user.is_some() && target.user != file.user;
+    let logins = [
+        (options.token_file.clone(), options.password_file.clone()),
+        (path("TOKEN_FILE"), path("PASSWORD_FILE")),
+        match known && !other && options.cert.is_none() {
+            true => (file.token_file.clone(), file.password_file.clone()),
+            false => (None, None),
+        },
+    ];
+    let given = options.cert.clone().zip(options.key.clone());
+    let kept = file.cert.clone().zip(file.key.clone()).filter(|_| known);
+    let login = logins.into_iter().find(|(token, password)| token.is_some() || password.is_some());
+    target.lent = other && given.is_none() && login.is_none();
+    if !known && given.is_none() && login.is_none() {
+        target.kept_for = file.login_for();
+    }
+    target.certificate = given.or(kept);
+    (target.token_file, target.password_file) = login.unwrap_or_default();
+    Ok(target)
+}
+
+impl Target {
+    /// A builder for this target.
+    pub fn builder(self, options: &Options) -> ClientBuilder {
+        let mut builder = ClientBuilder::default().retry_for(options.patience());
+        if progress::wanted() {
+            builder = builder.when_waiting(SILENCE_MAX, |error| {
+                crate::cli::output::screen::print_stderr(&format!(
+                    "{error}; waiting for a member that answers …\n"
+                ));
+            });
+        }
+        // A program that ends with its call has no use for members that it learns after it.
+        builder = builder.learn_members(false);
+        for url in self.urls {
+            builder = builder.url(url);
+        }
+        if let Some(path) = self.socket {
+            return builder.unix_socket(path);
+        }
+        if let Some(path) = self.ca {
+            builder = builder.ca_file(path);
+        }
+        if let Some(user) = self.user {
+            builder = builder.user(user);
+        }
+        if let Some(path) = self.token_file {
+            builder = builder.token_file(path);
+        }
+        if let Some(path) = self.password_file {
+            builder = builder.password_file(path);
+        }
+        if let (Some((certificate, key)), false) = (self.certificate, self.lent) {
+            builder = builder.client_certificate(certificate, key);
+        }
+        builder
+    }
+
+    /// A client for this target.
+    ///
+    /// # Errors
+    /// The target cannot be used.
+    pub fn client(self, options: &Options) -> Result<blocking::Client, Failure> {
+        blocking::Client::new(self.builder(options).build()?)
+            .map_err(|source| Failure::Terminal { what: "start a runtime", source })
+    }
+}
+
+fn cluster(options: &Options) -> Option<String> {
+    options
+        .cluster
+        .clone()
+        .or(std::env::var("TIEBEAM_CLUSTER").ok().filter(|name| !name.is_empty()))
+}
+
+/// The client file of the cluster that is named, or else the usual one.
+pub fn login_file(options: &Options) -> Result<Option<PathBuf>, Failure> {
+    let Some(name) = cluster(options) else { return Ok(client_file()) };
+    if !name.starts_with(char::is_alphanumeric) || name.contains('/') {
+        return Err(Failure::usage("the name of a cluster begins with a letter, and has no `/`"));
+    }
+    Ok(client_file().map(|usual| usual.with_file_name("clusters").join(name).join("client.yaml")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn around() -> Environment {
+        Environment {
+            variables: [("URL", "n1,n2"), ("CA", "/env/ca"), ("PASSWORD_FILE", "/env/pw")]
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+            file: ClientFile {
+                url: vec!["n3".into()],
+                user: Some("filed".into()),
+                token_file: Some("/file/token".into()),
+                ..ClientFile::default()
+            },
+            other_ca: false,
+            socket: Some(SOCKET.into()),
+        }
+    }
+
+    #[test]
+    fn flags_beat_variables_beat_the_file_beats_the_socket() {
+        let options = Options { url: vec!["n0".into()], ..Options::default() };
+        assert_eq!(resolve(&options, &around()).unwrap().urls, ["n0"]);
+        let found = resolve(&Options::default(), &around()).unwrap();
+        assert_eq!(found.urls, ["n1", "n2"]);
+        assert_eq!(found.user.as_deref(), Some("filed"));
+        assert_eq!((found.password_file, found.token_file), (Some("/env/pw".into()), None));
+        let alice = Options { user: Some("alice".into()), ..Options::default() };
+        let by_certificate = Options { cert: Some("c".into()), ..Options::default() };
+        let filed = Environment { variables: [("URL".into(), "n3".into())].into(), ..around() };
+        assert!(resolve(&Options::default(), &filed).unwrap().token_file.is_some());
+        for other in [alice, by_certificate] {
+            assert_eq!(resolve(&other, &filed).unwrap().token_file, None, "that is not theirs");
+        }
+        let mut bare = Environment { socket: Some(SOCKET.into()), ..Environment::default() };
+        assert_eq!(resolve(&Options::default(), &bare).unwrap().socket, Some(SOCKET.into()));
+        bare.socket = None;
+        assert!(matches!(
+            resolve(&Options::default(), &bare),
+            Err(Failure::Call(Error::NoAddress))
+        ));
+    }
+
+    /// What the file of a login, with a certificate, gives to who asks this address.
+    fn asked(url: &str, user: Option<&str>, other_ca: bool) -> Target {
+        let (cert, key) = (Some("/file/cert".into()), Some("/file/key".into()));
+        let members = vec!["10.0.0.4:20003".into()];
+        let file = ClientFile { members, cert, key, ..around().file };
+        let around = Environment { file, other_ca, ..Environment::default() };
+        let user = user.map(str::to_owned);
+        resolve(&Options { url: vec![url.into()], user, ..Options::default() }, &around).unwrap()
+    }
+
+    #[test]
+    fn a_login_is_for_the_cluster_that_it_was_made_at() {
+        for url in ["n3", "https://n3:20003/", "10.0.0.4"] {
+            let own = asked(url, None, false);
+            assert!(own.token_file.is_some() && own.certificate.is_some(), "{url}");
+            assert_eq!(own.kept_for, None);
+        }
+        for (url, other_ca) in [("n9", false), ("n3:443", false), ("n3", true)] {
+            let foreign = asked(url, None, other_ca);
+            assert_eq!((foreign.token_file, foreign.certificate), (None, None), "{url}");
+            assert_eq!(foreign.kept_for.as_deref(), Some("n3"));
+        }
+    }
+
+    #[test]
+    fn a_login_finds_its_cluster_when_the_node_that_it_was_made_at_is_down() {
+        let members = ["10.0.0.3:20003", "https://n3:20003", "10.0.0.4:20003"].map(str::to_owned);
+        let file = ClientFile { members: members.into(), ..around().file };
+        let around = Environment { file, ..Environment::default() };
+        let found = resolve(&Options::default(), &around).unwrap();
+        assert_eq!(found.urls, ["n3", "10.0.0.3:20003", "10.0.0.4:20003"]);
+        assert!(found.token_file.is_some());
+    }
+
+    #[test]
+    fn members_are_known_by_each_other_and_by_their_names() {
+        let members = vec!["127.0.0.1:20003".into(), "[::1]:20003".into()];
+        let mut file = ClientFile { members, ..around().file };
+        let [new, name] = ["10.0.0.9", "localhost"].map(str::to_owned);
+        assert!(!file.knows(std::slice::from_ref(&new)), "it was added after the login");
+        assert!(file.knows(&[new, "n3".to_owned()]));
+        file.learn_names(&["localhost:7".to_owned(), name.clone()]);
+        assert_eq!(file.members[2..], [name]);
+    }
+
+    #[test]
+    fn who_names_another_user_is_not_let_in_by_the_certificate_of_the_file_s() {
+        assert!(!asked("n3", Some("filed"), false).lent);
+        assert!(asked("n3", Some("alice"), false).lent);
+    }
+}

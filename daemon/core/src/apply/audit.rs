@@ -1,0 +1,43 @@
+//! Facts about access, ended tokens, better hashes.
+
+use super::ApplyContext;
+use crate::effect::ApplyResult;
+use crate::proposal::{REVOKED_MAX, Rehash, Revoke};
+use crate::state::State;
+use std::sync::Arc;
+use tiebeam_proto::record::AuditRecord;
+
+impl State {
+    pub(super) fn apply_audit(
+        &mut self,
+        entry: &mut ApplyContext,
+        facts: &[AuditRecord],
+    ) -> ApplyResult {
+        for fact in facts {
+            self.archive(entry, fact, None);
+        }
+        ApplyResult::Done
+    }
+
+    pub(super) fn apply_revoke(
+        &mut self,
+        entry: &mut ApplyContext,
+        revoke: &Revoke,
+    ) -> ApplyResult {
+        // Sockets that were opened with the token end now, not with the next change.
+        entry.due();
+        if self.revoked.len() < REVOKED_MAX {
+            self.revoked.insert(Arc::from(revoke.token.as_str()), revoke.expires_us);
+        }
+        ApplyResult::Done
+    }
+
+    pub(super) fn apply_rehash(&mut self, rehash: &Rehash) -> ApplyResult {
+        if let Some(credential) = self.credentials.get_mut(rehash.user.as_str())
+            && credential.hash.as_deref() == Some(rehash.old.as_str())
+        {
+            credential.hash = Some(rehash.new.clone());
+        }
+        ApplyResult::Done
+    }
+}

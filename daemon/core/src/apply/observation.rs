@@ -1,0 +1,108 @@
+//! What nodes saw by themselves becomes records, each row once.
+
+use super::ApplyContext;
+use crate::effect::ApplyResult;
+use crate::observation::{
+    CLOCK_SLACK_US, Observation, ObservationBatch, ObservationCursor, ObservationRow, ObservedEvent,
+};
+use crate::state::State;
+use tiebeam_proto::record::{AuditRecord, EventRecord, FORMAT};
+
+impl State {
+    pub(super) fn apply_observations(
+        &mut self,
+        entry: &mut ApplyContext,
+        told: &ObservationBatch,
+    ) -> ApplyResult {
+        if !self.records_all() || !self.members.contains_key(&told.node) {
+            return ApplyResult::Done;
+        }
+        let known = self.told.get(&told.node).filter(|mark| mark.file == told.file);
+        let mut number = known.map_or(0, |mark| mark.number);
+        for row in &told.rows {
+            if row.number > number {
+                number = row.number;
+                self.archive_row(entry, told, row);
+            }
+        }
+        self.told.insert(told.node, ObservationCursor { file: told.file.clone(), number });
+        ApplyResult::Done
+    }
+
+    fn archive_row(
+        &mut self,
+        entry: &mut ApplyContext,
+        told: &ObservationBatch,
+        row: &ObservationRow,
+    ) {
+        let (by, after) = (told.node, Some(row.after));
+        let ahead_us = told.sent.0.saturating_sub(entry.header.wall.0);
+        let clock_offset_us = Some(ahead_us).filter(|us| us.saturating_abs() > CLOCK_SLACK_US);
+        match &row.fact {
+            Observation::Access(fact) => {
+                let (by, log) = (Some(by), Some(entry.index));
+                self.archive(
+                    entry,
+                    &AuditRecord { after, by, clock_offset_us, log, ..fact.clone() },
+                    None,
+                );
+            }
+            Observation::Event(ObservedEvent { event, node, other, reason, text, time }) => {
+                let event = EventRecord {
+                    after,
+                    by,
+                    clock_offset_us,
+                    event: event.clone(),
+                    format: FORMAT,
+                    log: entry.index,
+                    node: *node,
+                    other: *other,
+                    reason: reason.clone(),
+                    text: text.clone(),
+                    time: *time,
+                };
+                self.archive(entry, &event, None);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture;
+    use crate::proposal::Body;
+    use serde_json::Value;
+
+    fn told(file: &str, numbers: &[u64]) -> Body {
+        let row = |number: &u64| ObservationRow {
+            number: *number,
+            after: 0,
+            fact: Observation::Event(ObservedEvent {
+                event: format!("e{number}"),
+                ..ObservedEvent::default()
+            }),
+        };
+        let rows = numbers.iter().map(row).collect();
+        Body::Told(ObservationBatch { node: 11, file: file.into(), rows, sent: Default::default() })
+    }
+
+    #[test]
+    fn a_row_that_comes_again_counts_once_and_another_file_begins_anew() {
+        let mut state = fixture::state();
+        let mut events = |body| -> Vec<String> {
+            let records = fixture::archived(fixture::apply(&mut state, body).1);
+            let read = |record: &tiebeam_proto::record::Archived| -> Value {
+                serde_json::from_slice(&record.canonical).unwrap()
+            };
+            records.iter().map(|one| read(one)["event"].as_str().unwrap().to_owned()).collect()
+        };
+        let none: Vec<String> = Vec::new();
+        assert_eq!(events(told("a", &[1, 2])), ["e1", "e2"]);
+        assert_eq!(events(told("a", &[1, 2, 3])), ["e3"]);
+        assert_eq!(events(told("a", &[3])), none);
+        assert_eq!(events(told("b", &[1])), ["e1"]);
+        let Body::Told(stranger) = told("a", &[9]) else { unreachable!() };
+        assert_eq!(events(Body::Told(ObservationBatch { node: 99, ..stranger })), none);
+    }
+}

@@ -1,0 +1,59 @@
+//! Jobs whose deadline counts from their beginning: those with `not_before`, and those that wait
+//! for their turn. All of this comes with [`level::FIRMWARE`](crate::level::FIRMWARE).
+
+use crate::job::Job;
+use crate::state::State;
+use serde::{Deserialize, Serialize};
+use tiebeam_proto::time::Time;
+
+/// Seconds after `not_before` in which a job may begin, unless the call says otherwise.
+pub const WITHIN_S: u64 = 3600;
+/// How long a job waits for its turn at most: a year.
+pub const TURN_US: u64 = 365 * crate::act::DAY_US;
+/// Deferred jobs of one user. Such jobs stay in State, whose room all users share.
+pub const DEFERRED_MAX: usize = 1000;
+
+/// When a job may begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartCondition {
+    /// Until this wall time the job is in no queue.
+    pub not_before: Option<Time>,
+    /// Microseconds for which the job may wait in the queue.
+    pub within_us: u64,
+    /// Microseconds from the job's beginning to its deadline.
+    pub lasts_us: u64,
+    /// Whether the job waits for a device that is taken, where an act would be declined.
+    pub is_patient: bool,
+    /// The revision of the user's entry at the call. A deferred job ends with the user's tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credential_revision: Option<u64>,
+}
+
+/// The master's word that the time of a deferred job has come. Apply compares no wall clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enqueue {
+    /// The job's sequence number.
+    pub job: u64,
+    /// Microseconds that have passed since `not_before`.
+    pub late_us: u64,
+}
+
+impl Job {
+    /// Whether the job waits for its turn.
+    pub fn deadline_starts_at_run(&self) -> bool {
+        self.start.is_some_and(|start| start.is_patient)
+    }
+}
+
+impl State {
+    /// The deferred jobs whose time has come by this wall clock, the earliest first.
+    pub fn due_deferred(&self, now: Time) -> Vec<Enqueue> {
+        let ripe = self.deferred.iter().filter_map(|job| {
+            let time = self.jobs[job].start?.not_before?;
+            Some(Enqueue { job: *job, late_us: now.0.checked_sub(time.0)?.try_into().ok()? })
+        });
+        let mut ripe = Vec::from_iter(ripe);
+        ripe.sort_by_key(|one| std::cmp::Reverse(one.late_us));
+        ripe
+    }
+}

@@ -1,0 +1,25 @@
+//! Writing a configuration as users see it.
+
+use super::{Node, sealed_digest};
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
+
+/// A node as [`Node::to_value`] gives it, to be written without that value.
+pub(crate) struct RedactedNode<'a>(pub &'a Node);
+
+impl Serialize for RedactedNode<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Node::Leaf(leaf) if sealed_digest(&leaf.value).is_none() => leaf.value.serialize(out),
+            Node::Leaf(leaf) => shown(&leaf.value).serialize(out),
+            Node::Map(map) => {
+                out.collect_map(map.iter().map(|(name, node)| (&**name, RedactedNode(node))))
+            }
+        }
+    }
+}
+
+/// A leaf's value as users see it: a sealed secret as its digest.
+pub(super) fn shown(value: &Value) -> Value {
+    sealed_digest(value).map_or_else(|| value.clone(), |digest| json!({"secret": digest}))
+}

@@ -1,0 +1,124 @@
+//! What follows from the looks during an update. Waits are counted in looks, of 30 s by default.
+
+use super::image::Image;
+use super::image_requests::TransferState;
+use super::inventory::Inventory;
+use super::version::is_absent;
+use serde::{Deserialize, Serialize};
+
+/// Looks that must agree on the version.
+pub const AGREEING_POLLS: u32 = 3;
+/// Looks for which the old version may show: BMCs read their inventory anew after a restart.
+pub const LAG_POLLS: u32 = 20;
+/// Looks in which a BMC must begin to fetch.
+pub const FETCH_POLLS: u32 = 10;
+/// Looks for which a BMC may be silent or show no task: many restart themselves and forget it.
+pub const DARK_POLLS: u32 = 60;
+
+/// How the watch after a request ended. Jobs record this, so the names are a format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WriteOutcome {
+    /// The BMC has done what it does before a restart.
+    Yes,
+    /// The BMC said no to the request, for good.
+    Refused(String),
+    /// The BMC was busy, or shows no sign of the request.
+    NotTaken(String),
+    /// The BMC says that its task failed.
+    Failed(String),
+}
+
+/// What an update does once an attempt is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AfterAttempt {
+    /// The attempt has written nothing and never will.
+    Again,
+    /// The update has failed.
+    GiveUp,
+    /// The BMC may have the image, so looks decide.
+    Watch,
+}
+
+impl WriteOutcome {
+    /// The rule that keeps an image from being written twice. `None` is a member without a word.
+    pub fn next(&self, given: Option<TransferState>) -> AfterAttempt {
+        match (self, given) {
+            (WriteOutcome::Failed(_), Some(TransferState::Whole)) => AfterAttempt::GiveUp,
+            (WriteOutcome::Failed(_), _) => AfterAttempt::Again,
+            (WriteOutcome::Yes, _) | (_, Some(TransferState::Whole) | None) => AfterAttempt::Watch,
+            (WriteOutcome::Refused(_), _) => AfterAttempt::GiveUp,
+            (WriteOutcome::NotTaken(_), _) => AfterAttempt::Again,
+        }
+    }
+}
+
+/// How much of an upload the BMC may have kept, by the status of its answer. An upload has no
+/// fence, so only a clear no counts. A 5xx may come from a proxy whose BMC has the file.
+pub fn uploaded(status: Option<u16>) -> TransferState {
+    if matches!(status, Some(300..500)) { TransferState::Nothing } else { TransferState::Whole }
+}
+
+/// What one look shows of the target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RunningVersion {
+    /// The image's version, in this text.
+    New(String),
+    /// The version from before.
+    Old,
+    /// Something that nobody asked for.
+    Other(String),
+}
+
+impl RunningVersion {
+    /// Compares two looks; `None` if the later one lacks the target.
+    pub fn of(
+        image: &Image,
+        target: &str,
+        before: &Inventory,
+        now: &Inventory,
+    ) -> Option<RunningVersion> {
+        let version = &now.item(target).filter(|item| !is_absent(&item.version))?.version;
+        if image.is_run_by(version) {
+            return Some(RunningVersion::New(version.clone()));
+        }
+        if *version != before.item(target)?.version {
+            return Some(RunningVersion::Other(format!("a third version runs: {version}")));
+        }
+        let changed = now.items.iter().find(|item| {
+            let old = before.item(&item.target).filter(|old| !is_absent(&old.version));
+            !is_absent(&item.version) && old.is_some_and(|old| old.version != item.version)
+        });
+        Some(changed.map_or(RunningVersion::Old, |item| {
+            RunningVersion::Other(format!(
+                "another target has changed: {} runs {}",
+                item.target, item.version
+            ))
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_that_went_out_whole_is_never_sent_again() {
+        use AfterAttempt::{Again, GiveUp, Watch};
+        let words = [
+            Some(TransferState::Nothing),
+            Some(TransferState::Part),
+            Some(TransferState::Whole),
+            None,
+        ];
+        for (written, next) in [
+            (WriteOutcome::Yes, [Watch, Watch, Watch, Watch]),
+            (WriteOutcome::Refused(String::new()), [GiveUp, GiveUp, Watch, Watch]),
+            (WriteOutcome::NotTaken(String::new()), [Again, Again, Watch, Watch]),
+            (WriteOutcome::Failed(String::new()), [Again, Again, GiveUp, Again]),
+        ] {
+            assert_eq!(words.map(|given| written.next(given)), next, "{written:?}");
+        }
+    }
+}

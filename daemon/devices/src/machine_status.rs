@@ -1,0 +1,66 @@
+//! A machine as one look shows it to an act. Jobs record sights, so the fields are a format.
+
+use crate::cell::{CheckFailure, CheckFailureKind};
+use crate::check::Check;
+use crate::probe_protocol::DeviceReport;
+use crate::state::DeviceState;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The checks that make a sight.
+pub const CHECKS: [Check; 4] = [Check::State, Check::Power, Check::Ssh, Check::Boot];
+
+/// What one look showed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MachineStatus {
+    /// `None` if no member could look.
+    pub state: Option<DeviceState>,
+    /// The BMC's word.
+    pub power: Result<String, CheckFailure>,
+    /// Whether ssh worked.
+    pub login: Result<(), CheckFailure>,
+    /// The boot id.
+    pub boot: Option<String>,
+}
+
+impl MachineStatus {
+    /// Reads the cells of [`CHECKS`].
+    pub fn of(finding: &DeviceReport) -> MachineStatus {
+        let text = |check: Check, part: &str| match finding.cells.get(&check) {
+            Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
+            Some(Err(miss)) => Err(miss.clone()),
+            _ => Err(CheckFailureKind::Skipped.because(format!("the device has no {part}"))),
+        };
+        // A look that ran out of time gives the last known state.
+        let is_fresh = !matches!(finding.cells.get(&Check::State), Some(Err(_)));
+        MachineStatus {
+            state: finding.state.filter(|_| is_fresh),
+            power: text(Check::Power, "BMC"),
+            login: text(Check::Ssh, "ssh").map(drop),
+            boot: text(Check::Boot, "ssh").ok(),
+        }
+    }
+
+    /// Whether the state is up.
+    pub fn is_up(&self) -> bool {
+        self.state == Some(DeviceState::Up)
+    }
+
+    /// Whether anything of the machine itself answers.
+    pub fn answers(&self) -> bool {
+        matches!(self.state, Some(DeviceState::Up | DeviceState::Partly))
+    }
+
+    /// Whether the BMC says this word.
+    pub fn has_power(&self, word: &str) -> bool {
+        self.power.as_deref() == Ok(word)
+    }
+
+    /// Whether sshd runs and the keys do not fit. No restart mends that.
+    pub fn denies(&self) -> bool {
+        self.login.as_ref().is_err_and(|miss| match miss.fault {
+            CheckFailureKind::Refused => !miss.why.contains("closed"),
+            fault => fault == CheckFailureKind::Changed,
+        })
+    }
+}

@@ -1,0 +1,204 @@
+//! What jobs ask of the probe, and what the probe answers.
+//!
+//! These types travel as JSON between members of two versions, and to a program on disk that may be
+//! newer than the daemon. Fields are therefore only added, each with a default.
+
+use crate::cell::{Cell, CheckFailure};
+use crate::check::Check;
+use crate::entry::{MachineIdentity, Pins, ProbeTarget};
+use crate::firmware::inventory::{Depth, Inventory};
+use crate::program::Program;
+use crate::state::DeviceState;
+use crate::vcenter::Host;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+/// A credential on its way to the probe.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DeviceCredential {
+    /// The user's name.
+    pub user: String,
+    /// Sealed until the member that looks or acts hands the order to its probe.
+    pub secret: String,
+    /// Whether the secret may be used for IPMI.
+    pub ipmi: bool,
+    /// The revision that set the credential: a new one is tried although the old one was denied.
+    pub revision: u64,
+}
+
+impl DeviceCredential {
+    /// A foreign text without the opened secret, also where the text quotes it as JSON.
+    pub fn mask(&self, text: &str) -> String {
+        let quoted = Value::from(self.secret.as_str()).to_string();
+        text.replace(&quoted[1..quoted.len() - 1], "[secret]").replace(&self.secret, "[secret]")
+    }
+}
+
+impl std::fmt::Debug for DeviceCredential {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// Credentials by name.
+pub type DeviceCredentials = BTreeMap<String, DeviceCredential>;
+
+/// A look at devices that changes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Survey {
+    /// What is to be found out.
+    pub question: SurveyKind,
+    /// The devices, each with its checks.
+    pub targets: Vec<(ProbeTarget, Vec<Check>)>,
+    /// The credentials that devices and programs name.
+    pub logins: DeviceCredentials,
+    /// The programs that checks name.
+    pub programs: BTreeMap<String, Program>,
+    /// Seconds for the whole survey.
+    pub timeout_s: u64,
+    /// Seconds for which an earlier answer is good enough.
+    pub max_age_s: u64,
+    /// Whether [`SurveyKind::Slurm`] also counts each node's jobs, as the cell `jobs`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub counts_jobs: bool,
+}
+
+/// What a survey is to find out.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SurveyKind {
+    /// The cells of the checks.
+    #[default]
+    Checks,
+    /// What Slurm says of all its nodes; there are no targets.
+    Slurm,
+    /// Which machine answers at the BMC, its power, and the IP addresses of the device.
+    Machine,
+    /// The keys that have no pin yet, and the machine.
+    Trust,
+    /// Every system behind a Redfish service, by the first of these credentials that is taken.
+    Discover(Vec<String>),
+    /// The machine and its firmware.
+    Firmware(Depth),
+    /// One host of a vCenter, or all hosts. The target is the vCenter.
+    Hosts(Option<String>),
+}
+
+impl SurveyKind {
+    /// Seconds for one machine. A BMC needs about a second for each firmware item.
+    pub const fn seconds(&self) -> u64 {
+        if matches!(self, SurveyKind::Firmware(_)) { 300 } else { 60 }
+    }
+}
+
+/// How a member lets a site's program run.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Grant {
+    /// The file that `exec.allow` names.
+    pub program: PathBuf,
+    /// The user and group to change to.
+    pub account: Option<(u32, u32)>,
+}
+
+/// One line to the probe. The answer is one line with `number` and a [`SurveyResult`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProbeRequest {
+    /// Tells the answers apart.
+    pub number: u64,
+    /// With opened secrets.
+    pub survey: Survey,
+    /// For each program, what this member's own settings say.
+    pub grants: BTreeMap<String, Result<Grant, String>>,
+}
+
+/// Findings by device, or why there are none.
+pub type SurveyResult = Result<BTreeMap<String, DeviceReport>, CheckFailure>;
+
+/// What a survey found of one device.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DeviceReport {
+    /// By check.
+    pub cells: BTreeMap<Check, Cell>,
+    /// Further keys of the row.
+    pub details: Map<String, Value>,
+    /// The state, if the check `state` was asked for.
+    pub state: Option<DeviceState>,
+    /// The keys that were seen.
+    pub pins: Pins,
+    /// The device's system; in a discovery, all systems.
+    pub systems: Vec<System>,
+    /// The credential that a discovered BMC took.
+    pub credential: Option<String>,
+    /// The IP addresses of the device.
+    pub addresses: Vec<IpAddr>,
+    /// The answer to [`SurveyKind::Firmware`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub firmware: Option<Inventory>,
+    /// The answer to [`SurveyKind::Hosts`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Host>,
+}
+
+impl DeviceReport {
+    /// The finding of a device at which no member could look.
+    pub fn missed(checks: &[Check], miss: &CheckFailure) -> DeviceReport {
+        DeviceReport {
+            cells: checks.iter().map(|check| (check.clone(), Err(miss.clone()))).collect(),
+            state: checks.contains(&Check::State).then_some(DeviceState::Unknown),
+            ..DeviceReport::default()
+        }
+    }
+
+    /// Why cells have no value.
+    pub fn misses(&self) -> impl Iterator<Item = &CheckFailure> {
+        self.cells.values().filter_map(|cell| cell.as_ref().err())
+    }
+
+    /// The value of a check; null if there is none.
+    pub fn value(&self, check: &Check) -> &Value {
+        self.cells.get(check).and_then(|cell| cell.as_ref().ok()).unwrap_or(&Value::Null)
+    }
+}
+
+/// A computer as its BMC describes it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct System {
+    /// Its id in Redfish; the enclosure of a controller without systems has none.
+    pub system: Option<String>,
+    /// Which machine it is.
+    #[serde(flatten)]
+    pub is: MachineIdentity,
+    /// `on`, `off`, or the BMC's own word.
+    pub power: Option<String>,
+    /// Redfish's rollup.
+    pub health: Option<String>,
+    /// The reset types that the BMC lists; only in a discovery.
+    pub reset_types: Vec<String>,
+    /// The step of the self-test that the machine is in; only in a look for an act.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub starting: Option<String>,
+    /// The task in which the BMC writes firmware; only for [`SurveyKind::Machine`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub updating: Option<String>,
+    /// Whether the BMC has told its tasks, so that no `updating` means no update.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_told_tasks: bool,
+    /// The maker's number of the model, in hex; only for [`SurveyKind::Firmware`], as are all below.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub system_id: Option<String>,
+    /// Other names of maker and model, which descriptions of images use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alias: Option<MachineIdentity>,
+    /// Whether one software id stands for different firmware in different models.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub models_share_ids: bool,
+}

@@ -1,0 +1,155 @@
+//! Whether a machine has restarted, from looks alone: it was seen down, and then up again.
+
+use crate::entry::Device;
+use crate::machine_status::MachineStatus;
+use serde::{Deserialize, Serialize};
+
+/// Looks without an answer that count as down.
+const SILENT_POLLS: u32 = 3;
+/// Seconds that those looks must span: a switch or a busy machine drops a few packets.
+const SILENT_S: u64 = 10;
+
+/// How the watch after a request ended. Jobs record verdicts, so the names are a format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestartOutcome {
+    /// The machine is up again.
+    Up,
+    /// The machine did not go down within `down_s`.
+    NotDown,
+    /// The machine did not come up within `up_s`.
+    NotUp,
+    /// The job cut the power, and the power is still off.
+    Off,
+}
+
+/// The watch after one request.
+#[derive(Debug)]
+pub struct RestartWatch<'a> {
+    device: &'a Device,
+    before: &'a MachineStatus,
+    /// Whether the request cut the power, so that nothing comes up by itself while that is off.
+    pub has_cut: bool,
+    /// Whether the power may still be cut, so that a machine that shows nothing needs an `on`.
+    pub may_be_off: bool,
+    /// Seconds from the request until the machine was seen down.
+    pub down_after_s: Option<u64>,
+    /// When the silence began, and its looks.
+    silence: Option<(u64, u32)>,
+}
+
+impl<'a> RestartWatch<'a> {
+    /// A watch of a device that was seen so before the request.
+    pub fn new(device: &'a Device, before: &'a MachineStatus) -> RestartWatch<'a> {
+        RestartWatch {
+            device,
+            before,
+            has_cut: false,
+            may_be_off: false,
+            down_after_s: None,
+            silence: None,
+        }
+    }
+
+    /// Takes a look from so many seconds after the request. `None` if another look is needed.
+    pub fn observe(&mut self, seen: &MachineStatus, after_s: u64) -> Option<RestartOutcome> {
+        let is_same_boot = self.before.boot.as_ref().zip(seen.boot.as_ref()).map(|(a, b)| a == b);
+        let is_silent = self.stays_silent(seen, after_s);
+        if is_silent || seen.has_power("off") || is_same_boot == Some(false) {
+            self.down_after_s.get_or_insert(after_s);
+        }
+        let was_alive = self.is_alive(self.before);
+        // The same boot id outweighs any silence: only the network was away.
+        let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
+        let (down_s, up_s) = (self.device.entry.down_s(), self.device.entry.up_s());
+        // Where the login is gone, the machine is on its way, and another rung would disturb it.
+        let is_under_way = was_down || !self.is_alive(seen);
+        let is_dark = seen.power.is_err() && !seen.answers();
+        match () {
+            () if self.may_be_off && is_dark => Some(RestartOutcome::Off),
+            () if self.has_cut && seen.has_power("off") => Some(RestartOutcome::Off),
+            () if was_down && self.is_alive(seen) && !seen.has_power("off") => {
+                Some(RestartOutcome::Up)
+            }
+            () if !is_under_way => (after_s >= down_s).then_some(RestartOutcome::NotDown),
+            () => {
+                (after_s >= self.down_after_s.unwrap_or(0) + up_s).then_some(RestartOutcome::NotUp)
+            }
+        }
+    }
+
+    /// The best sign of life that the device can give.
+    fn is_alive(&self, seen: &MachineStatus) -> bool {
+        match (self.device.target.can_be_up(), self.before.answers()) {
+            (true, _) => seen.is_up(),
+            (false, true) => seen.answers(),
+            (false, false) => seen.answers() || seen.has_power("on"),
+        }
+    }
+
+    fn stays_silent(&mut self, seen: &MachineStatus, after_s: u64) -> bool {
+        if !self.before.answers() || seen.answers() || seen.state.is_none() {
+            self.silence = None;
+            return false;
+        }
+        let (since_s, looks) = self.silence.get_or_insert((after_s, 0));
+        *looks += 1;
+        *looks >= SILENT_POLLS && after_s >= *since_s + SILENT_S
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cell::CheckFailureKind;
+    use crate::entry::{DeviceEntry, read_fields};
+    use serde_json::json;
+
+    /// A sight from `state power boot`, with `-` for what is not known.
+    fn sight(words: &str) -> MachineStatus {
+        let mut words = words.split(' ').map(|word| Some(word.to_owned()).filter(|w| w != "-"));
+        let mut next = || words.next().flatten();
+        let state = serde_json::from_value(json!(next())).unwrap();
+        let power = next().ok_or(CheckFailureKind::Silent.because(""));
+        MachineStatus { state, power, login: Ok(()), boot: next() }
+    }
+
+    /// The verdict on looks 5 s apart; the first look is the one before the request.
+    fn verdict(checks: &[&str], looks: &str) -> Option<RestartOutcome> {
+        let fields = json!({"checks": checks, "down_s": 15, "up_s": 25});
+        let device = read_fields::<DeviceEntry>(&fields).unwrap().into_device("n1").unwrap();
+        let looks: Vec<MachineStatus> = looks.split(", ").map(sight).collect();
+        let mut watch = RestartWatch::new(&device, &looks[0]);
+        looks[1..].iter().zip(1..).find_map(|(seen, nth)| watch.observe(seen, 5 * nth))
+    }
+
+    #[test]
+    fn a_restart_is_down_and_up_again() {
+        use RestartOutcome::{NotDown, NotUp, Up};
+        for (looks, expected) in [
+            ("up on a, up on b", Some(Up)),
+            ("up on a, up on a, up on a", None),
+            ("up on a, up on a, up on a, up on a", Some(NotDown)),
+            ("up on a, hung on, hung on, hung on, up on a", Some(NotDown)),
+            ("up on, hung on, hung on, hung on, up on", Some(Up)),
+            ("up on, hung on, hung on, up on", Some(NotDown)),
+            ("up on, -, -, -, up on", Some(NotDown)),
+            ("up on, off off, up on", Some(Up)),
+            ("up on, off off, partly on, partly on, partly on, partly on", None),
+            ("hung on, up on b", Some(Up)),
+            ("hung on, hung on, hung on, hung on, hung on, hung on", Some(NotUp)),
+        ] {
+            assert_eq!(verdict(&["port:22"], looks), expected, "{looks}");
+        }
+    }
+
+    #[test]
+    fn where_only_the_bmc_answers_the_power_must_have_been_off() {
+        assert_eq!(
+            verdict(&[], "hung on, hung on, hung on, hung on"),
+            Some(RestartOutcome::NotDown)
+        );
+        assert_eq!(verdict(&[], "hung on, off off, unknown PoweringOn"), None);
+        assert_eq!(verdict(&[], "hung on, off off, hung on"), Some(RestartOutcome::Up));
+    }
+}

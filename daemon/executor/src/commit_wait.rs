@@ -1,0 +1,160 @@
+//! When a change may be called committed: who is awaited, for how long, and who may say so. Who
+//! counts as applied or pending is core's, [`State::awaited`].
+
+use crate::Leadership;
+use tiebeam_core::commit_wait::{CommitStatus, MemberProgress};
+use tiebeam_core::{State, settings};
+
+/// What a master knows of the members in its own term.
+pub trait MemberView {
+    /// Of the member with this raft id.
+    fn of(&self, raft_id: u64) -> MemberProgress;
+}
+
+impl<T: Fn(u64) -> MemberProgress> MemberView for T {
+    fn of(&self, raft_id: u64) -> MemberProgress {
+        self(raft_id)
+    }
+}
+
+/// How long a change is awaited, in microseconds.
+pub fn wait_us(state: &State) -> u64 {
+    settings::integer(&state.config, "jobs", "commit_wait_ms").saturating_mul(1_000)
+}
+
+/// Whether the master `own` hears a majority of the voters, itself included. One that does not may
+/// have lost its place without knowing it, and calls nothing committed.
+pub fn has_quorum(state: &State, own: u32, heard: &impl MemberView) -> bool {
+    let voters = || state.members.iter().filter(|(_, member)| member.voter);
+    let there = voters().filter(|(node, one)| **node == own || heard.of(one.raft_id).online);
+    there.count() > voters().count() / 2
+}
+
+/// The index that every awaited member which is online has applied, as far as the master `own`
+/// knows; 0 if it does not hear a majority.
+pub fn applied_by_all(state: &State, own: u32, heard: &impl MemberView) -> u64 {
+    if !has_quorum(state, own, heard) {
+        return 0;
+    }
+    let others = state.members.iter().filter(|(node, member)| **node != own && !member.joining);
+    let heard = others.map(|(_, member)| heard.of(member.raft_id));
+    heard.filter(|heard| heard.online).map(|heard| heard.applied).min().unwrap_or(u64::MAX)
+}
+
+/// The log index of a job's change that waits for its committed stamp; `None` if the job has not
+/// ended, changed nothing, or has its stamp.
+pub fn change_index(state: &State, id: &str) -> Option<u64> {
+    state.live_job(id).filter(|job| job.has_ended())?.change_index
+}
+
+/// A call's wait for its change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommitWait {
+    index: u64,
+    term: u64,
+    until_us: u64,
+}
+
+impl CommitWait {
+    /// Begins to wait for the change at `index`, applied here, on the node with this office.
+    pub fn begin(state: &State, leadership: Leadership, index: u64, now_us: u64) -> CommitWait {
+        let until_us = now_us.saturating_add(wait_us(state));
+        CommitWait { index, term: leadership.term, until_us }
+    }
+
+    /// The index that is waited for.
+    pub fn index(&self) -> u64 {
+        self.index
+    }
+
+    /// When nobody is waited for any more, on the monotonic clock, in microseconds.
+    pub fn until_us(&self) -> u64 {
+        self.until_us
+    }
+
+    /// Whether the wait is over: every awaited member that is online has the change, or there has
+    /// been enough waiting.
+    pub fn is_over(&self, reached: u64, now_us: u64) -> bool {
+        reached >= self.index || now_us >= self.until_us
+    }
+
+    /// Who has the change and who has not, for the caller's answer. `None` if this node is not
+    /// the master that began to wait, or reaches no quorum: it may not say so.
+    pub fn answer(
+        &self,
+        state: &State,
+        own: u32,
+        leadership: Leadership,
+        heard: &impl MemberView,
+    ) -> Option<CommitStatus> {
+        let may = leadership.holds(self.term) && has_quorum(state, own, heard);
+        may.then(|| state.awaited(own, self.index, |raft_id| heard.of(raft_id)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_core::state::Member;
+
+    fn cluster() -> State {
+        let member = |node: u32| Member {
+            raft_id: node.into(),
+            key_hash: String::new(),
+            voter: true,
+            joining: false,
+            since: 0,
+        };
+        let members = (11..14).map(|node| (node, member(node))).collect();
+        State { members, ..State::default() }
+    }
+
+    #[test]
+    fn who_is_online_is_awaited_and_for_no_longer_than_the_setting_says() {
+        let state = cluster();
+        let leadership = Leadership { leads: true, term: 4 };
+        let heard = |raft_id| match raft_id {
+            12 => MemberProgress { applied: 7, online: true },
+            _ => MemberProgress::default(),
+        };
+        let reached = applied_by_all(&state, 11, &heard);
+        assert_eq!(reached, 7);
+        let wait = CommitWait::begin(&state, leadership, 8, 1_000);
+        assert!(!wait.is_over(reached, 1_000));
+        assert!(!wait.is_over(reached, wait.until_us() - 1));
+        assert!(wait.is_over(reached, wait.until_us()));
+        assert!(wait.is_over(8, 1_000));
+    }
+
+    #[test]
+    fn only_the_master_that_began_to_wait_may_say_that_it_is_over() {
+        let state = cluster();
+        let leadership = Leadership { leads: true, term: 4 };
+        let heard = |_| MemberProgress { applied: 9, online: true };
+        let wait = CommitWait::begin(&state, leadership, 8, 0);
+        assert_eq!(wait.answer(&state, 11, leadership, &heard).unwrap().applied, [11, 12, 13]);
+        assert!(wait.answer(&state, 11, Leadership { term: 5, ..leadership }, &heard).is_none());
+        assert!(
+            wait.answer(&state, 11, Leadership { leads: false, ..leadership }, &heard).is_none()
+        );
+    }
+
+    #[test]
+    fn a_master_that_hears_no_majority_calls_nothing_committed() {
+        let state = cluster();
+        let leadership = Leadership { leads: true, term: 4 };
+        let alone = |_| MemberProgress::default();
+        let wait = CommitWait::begin(&state, leadership, 8, 0);
+        assert!(!wait.is_over(applied_by_all(&state, 11, &alone), 0), "it goes on waiting");
+        assert!(wait.answer(&state, 11, leadership, &alone).is_none());
+        let one = |raft_id| match raft_id {
+            12 => MemberProgress { applied: 9, online: true },
+            _ => MemberProgress::default(),
+        };
+        assert_eq!(wait.answer(&state, 11, leadership, &one).unwrap().applied, [11, 12]);
+        let roles = state.members.iter();
+        let roles = roles.map(|(node, one)| (*node, Member { voter: *node == 11, ..one.clone() }));
+        let single = State { members: roles.collect(), ..State::default() };
+        assert!(has_quorum(&single, 11, &alone), "learners are no part of it");
+    }
+}

@@ -1,0 +1,179 @@
+//! A master's look at State: what it schedules, gives up, runs and stamps, and in which order.
+//!
+//! It acts on [`State::due`] and on nothing else, so taking over after a crash is the same as going
+//! on: jobs that State says are running get their function run again, and recorded results come
+//! back at once. Its driver carries the acts out one after the other.
+
+use crate::Leadership;
+use crate::commit_wait::{self, MemberView};
+use crate::fault_injection::{Faults, NoFaults, SkippableStep};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::State;
+use tiebeam_core::commit_wait::CommitStatus;
+use tiebeam_core::proposal::{Body, Cancel, Committed, Schedule};
+use tiebeam_proto::time::Time;
+
+/// Longest delay of the committed stamp, in microseconds.
+const COMMIT_EVERY_US: u64 = 20_000;
+/// How often the conductor looks without being told, in microseconds: deadlines of waiting jobs.
+pub const LOOK_EVERY_US: u64 = 1_000_000;
+/// Jobs whose committed stamp travels in one entry.
+const COMMITTED_MAX: usize = 4_096;
+
+/// What a conductor sees when it looks.
+#[derive(Clone, Copy, Debug)]
+pub struct SchedulerInput<'a> {
+    /// This node's id.
+    pub own: u32,
+    /// Its office.
+    pub leadership: Leadership,
+    /// The newest State that it shows.
+    pub state: &'a State,
+    /// Its monotonic clock, in microseconds.
+    pub now_us: u64,
+    /// Cluster time, in microseconds.
+    pub clock_us: u64,
+}
+
+/// Something that a master does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SchedulerAction {
+    /// Proposes the end of a job that waited beyond its deadline.
+    GiveUp {
+        /// The job.
+        job: u64,
+    },
+    /// Proposes that the job starts.
+    Schedule(u64),
+    /// Runs the job's function.
+    Run(u64),
+    /// Proposes that the changes of these jobs are committed.
+    Stamp {
+        /// The jobs.
+        jobs: Vec<u64>,
+        /// Who has applied them, and who has not.
+        parted: CommitStatus,
+    },
+}
+
+impl SchedulerAction {
+    /// What is proposed at this wall time; `None` if it is nothing for the log.
+    pub fn body(&self, time: Time) -> Option<Body> {
+        Some(match self {
+            SchedulerAction::Run(_) => return None,
+            SchedulerAction::Schedule(job) => Body::Schedule(Schedule { job: *job, time }),
+            SchedulerAction::GiveUp { job } => {
+                Body::Cancel(Cancel { job: *job, user: String::new(), time, late: true })
+            }
+            SchedulerAction::Stamp { jobs, parted } => {
+                let CommitStatus { applied, pending } = parted.clone();
+                Body::Committed(Committed { jobs: jobs.clone(), time, applied, pending })
+            }
+        })
+    }
+}
+
+/// When a conductor looks again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NextWakeup {
+    /// After so many microseconds and not before: stamps of many jobs share an entry.
+    For(u64),
+    /// When something is due or the office changed, and after so many microseconds at the latest.
+    UntilTold(u64),
+}
+
+/// What came of a look.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchedulerOutput {
+    /// To be done one after the other: each proposal is answered before the next is made.
+    pub acts: Vec<SchedulerAction>,
+    /// When to look again once they are done.
+    pub rest: NextWakeup,
+}
+
+/// A master's conductor; on other nodes it rests.
+#[derive(Clone, Debug, Default)]
+pub struct Scheduler<F = NoFaults> {
+    faults: F,
+    /// Jobs whose function runs in this process.
+    running: BTreeSet<u64>,
+    /// When this master first saw changes that wait for their stamp, by job.
+    seen: BTreeMap<u64, u64>,
+    /// When the deadlines of waiting jobs are looked at again.
+    deadlines_us: u64,
+}
+
+impl<F: Faults> Scheduler<F> {
+    /// One that runs nothing yet.
+    pub fn new(faults: F) -> Scheduler<F> {
+        Scheduler { faults, running: BTreeSet::new(), seen: BTreeMap::new(), deadlines_us: 0 }
+    }
+
+    /// Looks at what is due.
+    pub fn step(&mut self, sight: SchedulerInput<'_>, heard: &impl MemberView) -> SchedulerOutput {
+        if !sight.leadership.is_master(sight.state) {
+            self.seen.clear();
+            return SchedulerOutput {
+                acts: Vec::new(),
+                rest: NextWakeup::UntilTold(LOOK_EVERY_US),
+            };
+        }
+        let due = sight.state.due();
+        let mut acts = Vec::new();
+        if !self.faults.skips(SkippableStep::ScheduleWaiting) {
+            acts.extend(self.overdue(sight).into_iter().map(|job| SchedulerAction::GiveUp { job }));
+            acts.extend(due.schedule.into_iter().map(SchedulerAction::Schedule));
+        }
+        let new = due.run.into_iter().filter(|job| self.running.insert(*job));
+        acts.extend(new.map(SchedulerAction::Run));
+        acts.extend(self.stamps(sight, &due.commit, heard));
+        let waits = !due.commit.is_empty();
+        let rest = if waits {
+            NextWakeup::For(COMMIT_EVERY_US)
+        } else {
+            NextWakeup::UntilTold(LOOK_EVERY_US)
+        };
+        SchedulerOutput { acts, rest }
+    }
+
+    /// Waiting jobs that are to be given up, looked for now and then.
+    fn overdue(&mut self, sight: SchedulerInput<'_>) -> Vec<u64> {
+        if sight.now_us < self.deadlines_us {
+            return Vec::new();
+        }
+        let overdue = sight.state.overdue(sight.clock_us);
+        // There may be more of them; and some may not be taken by the log.
+        let again_us = if overdue.is_empty() { LOOK_EVERY_US } else { COMMIT_EVERY_US };
+        self.deadlines_us = sight.now_us.saturating_add(again_us);
+        overdue
+    }
+
+    /// The function of this job does not run here any more: if State still has it running, it is
+    /// run again.
+    pub fn left(&mut self, job: u64) {
+        self.running.remove(&job);
+    }
+
+    /// Stamps for changes whose awaited members have applied them, or have been waited for long
+    /// enough. Changes with the same members pending share an entry.
+    fn stamps(
+        &mut self,
+        sight: SchedulerInput<'_>,
+        changes: &[(u64, u64)],
+        heard: &impl MemberView,
+    ) -> Vec<SchedulerAction> {
+        self.seen.retain(|job, _| sight.state.uncommitted.contains(job));
+        let wait_us = commit_wait::wait_us(sight.state);
+        let mut groups: BTreeMap<CommitStatus, Vec<u64>> = BTreeMap::new();
+        for (job, index) in changes.iter().take(COMMITTED_MAX) {
+            let since = *self.seen.entry(*job).or_insert(sight.now_us);
+            let parted = sight.state.awaited(sight.own, *index, |raft_id| heard.of(raft_id));
+            let lagging = parted.pending.iter().any(|(_, why)| why == "lagging");
+            let waited = sight.now_us.saturating_sub(since) >= wait_us;
+            if !lagging || waited {
+                groups.entry(parted).or_default().push(*job);
+            }
+        }
+        groups.into_iter().map(|(parted, jobs)| SchedulerAction::Stamp { jobs, parted }).collect()
+    }
+}

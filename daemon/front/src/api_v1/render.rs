@@ -1,0 +1,162 @@
+//! Rows as JSON, as aligned text, or as a page that works without a script, in w3m too.
+//!
+//! Cells hold what devices said, so every text is escaped, and the page's policy lets nothing run.
+
+use super::PREFIX;
+use super::routes::{Format, Query, Route};
+use crate::response::{self, HttpResponse};
+use http::StatusCode;
+use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFRESH};
+use serde_json::{Value, json};
+use tiebeam_proto::rows::{self, Concern};
+use tiebeam_proto::{RpcError, natural};
+
+const POLICY: &str =
+    "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'";
+const STYLE: &str = include_str!("page.css");
+
+/// The answer for `{columns, rows}`.
+pub fn table(route: &Route, table: &Value, query: &Query) -> Result<HttpResponse, RpcError> {
+    let mut columns = rows::columns(table);
+    let mut rows: Vec<&Value> = table["rows"].as_array().into_iter().flatten().collect();
+    if let Some(order) = query.values(&["sort"]).last() {
+        let column = order.strip_prefix('-').unwrap_or(order);
+        if !columns.contains(&column) && column != "why" {
+            return Err(RpcError::invalid("sort", format!("give one of {}", columns.join(", "))));
+        }
+        sort(&mut rows, column, column != order);
+    }
+    columns.extend(rows.iter().any(|row| row["why"].is_string()).then_some("why"));
+    Ok(match query.format {
+        Format::Json => response::json(StatusCode::OK, &json!(rows)),
+        Format::Text => response::text(StatusCode::OK, aligned(&columns, &rows)),
+        Format::Html => {
+            let counts = table["counts"].as_object().into_iter().flatten();
+            let counts = counts.map(|(state, count)| format!(", {count} {}", escaped(state)));
+            let summary = format!("<p>{} in all{}</p>\n", rows.len(), String::from_iter(counts));
+            page(StatusCode::OK, route.summary, &(summary + &html(&columns, &rows, query)))
+        }
+    })
+}
+
+/// The answer for one value.
+pub fn object(route: &Route, value: &Value, query: &Query) -> HttpResponse {
+    let yaml = || tiebeam_proto::jobfile::yaml(value);
+    match query.format {
+        Format::Json => response::json(StatusCode::OK, value),
+        Format::Text => response::text(StatusCode::OK, yaml().trim_end()),
+        Format::Html => {
+            let mut answer =
+                page(StatusCode::OK, route.summary, &format!("<pre>{}</pre>", escaped(&yaml())));
+            if value["status"] == "RUNNING" {
+                answer.headers_mut().insert(REFRESH, HeaderValue::from_static("3"));
+            }
+            answer
+        }
+    }
+}
+
+/// The answer for a refusal.
+pub fn error(status: StatusCode, error: &RpcError, query: &Query) -> HttpResponse {
+    let text = error.with_hint();
+    match query.format {
+        Format::Json => response::json(status, &json!({"error": error.to_json()})),
+        Format::Text => response::text(status, text),
+        Format::Html => page(status, &status.to_string(), &format!("<p>{}</p>", escaped(&text))),
+    }
+}
+
+/// Numbers by their value, then words.
+fn sort(rows: &mut [&Value], column: &str, descending: bool) {
+    let number = |row: &Value| row[column].as_f64().unwrap_or(f64::INFINITY);
+    rows.sort_by_cached_key(|row| natural::key(&rows::cell(&row[column])));
+    rows.sort_by(|a, b| number(a).total_cmp(&number(b)));
+    if descending {
+        rows.reverse();
+    }
+}
+
+fn aligned(columns: &[&str], rows: &[&Value]) -> String {
+    let mut lines = vec![String::new(); rows.len() + 1];
+    for column in columns {
+        let cells = rows.iter().map(|row| rows::cell(&row[column]));
+        let cells: Vec<String> = [column.to_uppercase()].into_iter().chain(cells).collect();
+        let width = cells.iter().map(|cell| cell.chars().count()).max().unwrap_or(0);
+        for (line, cell) in lines.iter_mut().zip(&cells) {
+            line.extend([cell.as_str(), &" ".repeat(width + 2 - cell.chars().count())]);
+        }
+    }
+    lines.iter().map(|line| line.trim_end()).collect::<Vec<_>>().join("\n")
+}
+
+fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}
+
+fn link<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, &'a str)>, text: &str) -> String {
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+    format!("<a href=\"{path}?{}\">{}</a>", escaped(&query), escaped(text))
+}
+
+fn html(columns: &[&str], rows: &[&Value], query: &Query) -> String {
+    let heading = |column: &&str| {
+        let is_sorted = query.values(&["sort"]).last() == Some(column);
+        let order = format!("{}{column}", if is_sorted { "-" } else { "" });
+        let pairs = query.pairs.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let pairs = pairs.filter(|(name, _)| *name != "sort").chain([("sort", order.as_str())]);
+        format!("<th scope=\"col\" align=\"left\">{}</th>", link("", pairs, column))
+    };
+    let line = |row: &&Value| {
+        let cells = columns.iter().map(|column| html_cell(column, row));
+        format!("<tr>{}</tr>\n", String::from_iter(cells))
+    };
+    let head: String = columns.iter().map(heading).collect();
+    let body: String = rows.iter().map(line).collect();
+    format!("<table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody>\n</table>")
+}
+
+/// The advice of a row with its reason; as a button if the caller may follow it.
+fn advice(row: &Value) -> String {
+    let [device, rule, text, because] =
+        ["device", "advice.rule", "advice", "advice.because"].map(|key| rows::cell(&row[key]));
+    let (text, reason) = (escaped(&text), escaped(&format!("{rule}: {because}")));
+    if row["advice.call"].is_null() {
+        return format!("{text} <small>{reason}</small>");
+    }
+    let pairs = [("h", device.as_str()), ("rule", &rule), ("format", "html")];
+    let query =
+        escaped(&form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish());
+    format!(
+        "<form method=\"post\" action=\"{PREFIX}/advice?{query}\">\
+         <input type=\"submit\" value=\"{text}\"> <small>{reason}</small></form>"
+    )
+}
+
+fn html_cell(column: &str, row: &Value) -> String {
+    let text = &*rows::cell(&row[column]);
+    let content = match (column, rows::concern(text)) {
+        ("advice", _) if row["advice.rule"].is_string() => advice(row),
+        ("device", _) => link(&format!("{PREFIX}/hostinfo"), [("h", text)], text),
+        ("group", _) => link(&format!("{PREFIX}/status"), [("g", text)], text),
+        (_, Some(Concern::Bad)) => format!("<b class=\"bad\">{}</b>", escaped(text)),
+        (_, Some(Concern::Doubtful)) => format!("<b class=\"doubtful\">{}</b>", escaped(text)),
+        (_, None) => escaped(text),
+    };
+    format!("<td>{content}</td>")
+}
+
+fn page(status: StatusCode, title: &str, content: &str) -> HttpResponse {
+    let links =
+        [("status", "Devices"), ("sinfo", "Slurm"), ("df", "Disks"), ("group-list", "Groups")];
+    let links = links.map(|(path, text)| format!("<a href=\"{PREFIX}/{path}\">{text}</a>"));
+    let text = format!(
+        "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
+         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
+         <title>{title} - Tiebeam</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n\
+         <nav>{}</nav>\n<main>\n<h1>{title}</h1>\n{content}\n</main>\n</body>\n</html>\n",
+        links.join(" | ")
+    );
+    let mut answer = response::with_body(status, "text/html; charset=utf-8", text.into_bytes());
+    answer.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    answer
+}

@@ -1,0 +1,101 @@
+//! The POSTs: each starts one job, and answers with the place to follow that job.
+
+use super::routes::{Format, Query};
+use super::{PREFIX, Refusal, exec};
+use crate::dispatch::Context;
+use crate::response::{self, HttpResponse};
+use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION, TRANSFER_ENCODING};
+use http::request::Parts;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
+use tiebeam_proto::{ErrorCode, Params, RpcError};
+
+/// Refuses a POST with a body: a `dry_run` in there would be overlooked.
+pub fn refuse_body(parts: &Parts) -> Result<(), RpcError> {
+    let has_body = parts.headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0")
+        || parts.headers.contains_key(TRANSFER_ENCODING);
+    match has_body && parts.method == Method::POST {
+        true => Err(RpcError::invalid("body", "give the parameters in the query, and no body")),
+        false => Ok(()),
+    }
+}
+
+/// Starts the job that a checked query names.
+pub(super) async fn post(context: &Context, query: &Query) -> Result<HttpResponse, Refusal> {
+    let device = query.value("tc_worker_id").or(query.value("h")).unwrap_or_default();
+    let (rule, task) = (query.value("rule"), query.value("task_name").unwrap_or("reboot"));
+    // A script that pastes the name of a worker must not reach a whole group by it.
+    let is_name =
+        device != "all" && device.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
+    if !is_name && query.value("tc_worker_id").or(rule).is_some() {
+        let field = rule.map_or("tc_worker_id", |_| "h");
+        return Err(RpcError::invalid(field, "name one device").into());
+    }
+    let call = match rule {
+        Some(rule) => advised(context, device, rule).await?,
+        None => of_task(device, task),
+    };
+    let reason = query.value("reason").map(str::to_owned).or(rule.map(|r| format!("advice {r}")));
+    let request_id = query.value("request_id");
+    let start = |call: Value| {
+        let kwargs = json!({"params": call["params"], "reason": reason, "request_id": request_id});
+        context.call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
+    };
+    let id = match (start(call).await, of_loan(device, task, reason.as_deref())) {
+        // A site's own program of that name wins.
+        (Err(error), Some(call))
+            if error.is_no_such() && error.field.as_deref() == Some("program") =>
+        {
+            start(call).await?
+        }
+        (started, _) => started?,
+    };
+    let started = json!({"task_name": rule.unwrap_or(task), "tc_worker_id": device, "task_id": id});
+    let status =
+        if query.format == Format::Html { StatusCode::SEE_OTHER } else { StatusCode::CREATED };
+    let mut answer = response::json(status, &started);
+    let place = HeaderValue::try_from(format!("{PREFIX}/jobs/{}", id.as_str().unwrap_or_default()));
+    answer.headers_mut().extend(place.map(|place| (LOCATION, place)));
+    Ok(answer)
+}
+
+fn of_task(device: &str, task: &str) -> Value {
+    let (job, mut params) = match (task, task.strip_prefix("ipmi_")) {
+        ("ping", _) => ("device_status", json!({"checks": "echo"})),
+        ("status", _) => ("device_status", json!({})),
+        ("reboot", _) => ("device_reboot", json!({})),
+        (_, Some("list")) => ("device_status", json!({"checks": "bmc,power,health"})),
+        (_, Some(to @ ("on" | "off" | "cycle" | "reset"))) => ("device_power", json!({"to": to})),
+        (program, _) => ("device_run", json!({"program": program})),
+    };
+    params["devices"] = json!(device);
+    json!({"job": job, "params": params})
+}
+
+/// The call for a task that lends a machine or takes it back.
+fn of_loan(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
+    match task {
+        "loan" => {
+            // The record has the whole reason; a hold has room for one short line.
+            let line = reason.and_then(|text| text.trim().lines().next()).unwrap_or("on loan");
+            let why = line[..line.floor_char_boundary(HOLD_WHY_BYTES_MAX)].replace('\t', " ");
+            Some(json!({"job": "device_hold", "params": {"devices": device, "why": why}}))
+        }
+        "return" | "return_loan" => {
+            Some(json!({"job": "device_release", "params": {"devices": device}}))
+        }
+        _ => None,
+    }
+}
+
+/// The call that a rule advises now: the page with the button may be hours old.
+async fn advised(context: &Context, device: &str, rule: &str) -> Result<Value, Refusal> {
+    let table = exec(context, "device_status", json!({"devices": device, "max_age_s": 0})).await?;
+    let row = &table["rows"][0];
+    if row["advice.rule"] == rule && row["advice.call"].is_object() {
+        return Ok(row["advice.call"].clone());
+    }
+    let error = RpcError::new(ErrorCode::Conflict, "the rule offers you no act on this device now");
+    Err(error.field("rule").hint("look at the table again").into())
+}

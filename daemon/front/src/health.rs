@@ -1,0 +1,95 @@
+//! The small `GET` endpoints: who is master, is the node well, its metrics.
+//!
+//! They need no login, but for `/metrics`, and no master, so that load balancers and people can ask
+//! any node. Called by `http`.
+
+use super::response::{self, HttpResponse};
+use super::service::{Caller, Service};
+use http::header::ACCEPT;
+use http::{HeaderMap, StatusCode};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// `/master`: the master's host, or by `?info_type=name` its name.
+pub fn master(service: &dyn Service, query: Option<&str>) -> HttpResponse {
+    let Some(master) = service.master() else {
+        return response::no_master();
+    };
+    let wanted = query.unwrap_or("").split('&').find_map(|pair| pair.strip_prefix("info_type="));
+    match wanted {
+        None | Some("" | "ip" | "address") => response::word(StatusCode::OK, &master.host),
+        Some("name") => response::word(StatusCode::OK, &master.name),
+        Some(_) => response::text(StatusCode::BAD_REQUEST, "info_type is name, or left out"),
+    }
+}
+
+/// `/is_master`: `true` only if a quorum says so.
+pub async fn is_master(service: &dyn Service) -> HttpResponse {
+    if service.confirm_master().await {
+        response::word(StatusCode::OK, "true")
+    } else {
+        response::word(StatusCode::SERVICE_UNAVAILABLE, "false")
+    }
+}
+
+/// `/health/live` and `/health/ready`.
+pub fn health((well, about): (bool, Value)) -> HttpResponse {
+    let status = if well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    response::json(status, &about)
+}
+
+/// `/metrics` for a caller, or for the plain loopback listener, where there is none. `Accept` says
+/// in which of the two formats.
+pub fn metrics(
+    service: &dyn Service,
+    caller: Option<&Caller>,
+    headers: &HeaderMap,
+) -> HttpResponse {
+    if caller.is_some_and(|caller| !service.may_read_metrics(caller)) {
+        return response::forbidden("metrics are for the groups monitor, exaadm and root");
+    }
+    let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+    let text = service.metrics_text();
+    match accept.contains("application/openmetrics-text") {
+        true => response::metrics(text, true),
+        false => response::metrics(older_format(&text), false),
+    }
+}
+
+/// OpenMetrics in Prometheus' older text format: a counter's family is named as its samples are,
+/// and there are neither units nor an end mark.
+fn older_format(text: &str) -> String {
+    let type_of = |line: &str| -> Option<String> {
+        let (name, kind) = line.strip_prefix("# TYPE ")?.split_once(' ')?;
+        (kind == "counter").then(|| name.to_owned())
+    };
+    let counters: BTreeSet<String> = text.lines().filter_map(type_of).collect();
+    let mut older = String::with_capacity(text.len());
+    for line in text.lines().filter(|line| *line != "# EOF" && !line.starts_with("# UNIT ")) {
+        let mut words = line.splitn(4, ' ');
+        let head = (words.next(), words.next(), words.next(), words.next().unwrap_or_default());
+        match head {
+            (Some("#"), Some(word), Some(name), rest) if counters.contains(name) => {
+                older.push_str(&format!("# {word} {name}_total {rest}"));
+            }
+            _ => older.push_str(line),
+        }
+        older.push('\n');
+    }
+    older
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_in_the_older_format_have_the_same_samples() {
+        let open = "# HELP a_calls Calls that came.\n# TYPE a_calls counter\n\
+                    a_calls_total{m=\"x\"} 3\n\
+                    # HELP b Bytes.\n# TYPE b gauge\n# UNIT b bytes\nb 5\n# EOF\n";
+        let older = "# HELP a_calls_total Calls that came.\n# TYPE a_calls_total counter\n\
+                     a_calls_total{m=\"x\"} 3\n# HELP b Bytes.\n# TYPE b gauge\nb 5\n";
+        assert_eq!(older_format(open), older);
+    }
+}

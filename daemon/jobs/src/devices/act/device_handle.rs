@@ -1,0 +1,272 @@
+//! One device in the hands of a job: looks at it, and requests that are sent once.
+
+use super::params::ActParams;
+use crate::devices::survey;
+use crate::{CommandRequest, JobError, Run};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::Job;
+use tiebeam_core::act::{EXPIRED, RequestPolicy};
+use tiebeam_devices::act::{Act, DeviceRequest, NOT_SENT};
+use tiebeam_devices::cell::{self, CheckFailure};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::machine_status::{self, MachineStatus};
+use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind};
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::record::CommandRecord;
+
+/// Seconds for which a member that could act is waited for: a new master has heard nobody yet.
+const HEAR_S: u64 = 3;
+/// Lines of a command's output that a message has.
+const SAID_LINES: usize = 8;
+/// The key of the end that a job has decided on, and that no later run may reconsider.
+pub(crate) const GAVE_UP: &str = "gave-up";
+
+/// A request to the device.
+pub(crate) const REQUEST: RequestPolicy =
+    RequestPolicy { expires: true, counts: true, restores: false };
+/// A request to something else: the scheduler, a ticket system.
+pub(crate) const ASIDE: RequestPolicy = RequestPolicy { counts: false, ..REQUEST };
+/// A request that takes back what the job has begun.
+pub(crate) const RESTORING: RequestPolicy = RequestPolicy { restores: true, ..ASIDE };
+
+/// How far a request came.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    /// Certainly nothing was sent.
+    Nothing,
+    /// The step did all that it should.
+    All,
+    /// Something may have been sent, and nothing more will be.
+    Some,
+    /// The command may still run; only one that does not expire ends so.
+    InDoubt,
+}
+
+/// What became of a request.
+pub(crate) struct RequestResult {
+    /// How far it came.
+    pub sent: Delivery,
+    /// For messages.
+    pub said: String,
+    /// What the command printed.
+    pub output: String,
+}
+
+impl RequestResult {
+    fn of(record: CommandRecord) -> RequestResult {
+        let sent = match record.status {
+            _ if !record.is_definite() => Delivery::InDoubt,
+            _ if record.result == EXPIRED => Delivery::Some,
+            Some(0) => Delivery::All,
+            status if status == Some(NOT_SENT.into()) || record.started.is_none() => {
+                Delivery::Nothing
+            }
+            _ => Delivery::Some,
+        };
+        let lines = Vec::from_iter(record.output.lines().chain(record.evidence.as_deref()));
+        let said = cell::line(&lines[lines.len().saturating_sub(SAID_LINES)..].join("; "));
+        let said = match sent {
+            Delivery::Nothing => format!("node {} sent nothing: {said}", record.node),
+            _ => said,
+        };
+        RequestResult { sent, said, output: record.output }
+    }
+
+    fn without_record(sent: Delivery, said: String) -> RequestResult {
+        RequestResult { sent, said, output: String::new() }
+    }
+}
+
+/// A failure whose `result` is the word of a cell.
+pub(crate) fn check_failure(miss: &CheckFailure) -> JobError {
+    let text = format!("nothing more is sent: {miss}");
+    JobError::Partly { outcome: Outcome::Failed, text, output: json!(miss.fault.as_str()) }
+}
+
+/// One device and the job that acts on it.
+pub(crate) struct DeviceHandle<'a> {
+    /// The job.
+    pub run: &'a Run,
+    /// As it was when the job began, so that every run asks for the same commands.
+    pub registry: &'a Registry,
+    /// What the job is to do.
+    pub call: &'a ActParams,
+    /// The device.
+    pub device: &'a Device,
+    term: u64,
+}
+
+impl<'a> DeviceHandle<'a> {
+    /// For one run of the job's function.
+    pub fn new(
+        run: &'a Run,
+        registry: &'a Registry,
+        call: &'a ActParams,
+        device: &'a Device,
+    ) -> Self {
+        DeviceHandle { run, registry, call, device, term: run.world().master().1 }
+    }
+
+    /// The device's own name.
+    pub fn name(&self) -> &str {
+        &self.device.target.name
+    }
+
+    /// The job as it is now. An error ends a run that another master has overtaken: such a run must
+    /// decide nothing, even if its node leads again.
+    pub fn job(&self) -> Result<Arc<Job>, JobError> {
+        let job = self.run.world().own_job().filter(|_| self.run.world().master().1 == self.term);
+        job.ok_or_else(|| JobError::Indeterminate("another master goes on with the job".to_owned()))
+    }
+
+    /// An error if the job is to begin nothing more.
+    pub fn ensure_not_stopped(&self) -> Result<(), JobError> {
+        let job = self.job()?;
+        let gave_up = job.recorded.get(GAVE_UP).cloned().map(serde_json::from_value);
+        if let Some(Ok((outcome, text))) = gave_up {
+            return Err(JobError::Partly { outcome, text, output: Value::Null });
+        }
+        JobError::to_stop(&job, self.run.world().clock_us()).map_or(Ok(()), Err)
+    }
+
+    /// Cluster time in seconds.
+    pub fn now_s(&self) -> u64 {
+        self.run.world().clock_us() / 1_000_000
+    }
+
+    /// The time at which any run first came to this key, so a new master does not wait anew.
+    pub async fn mark(&self, key: &str) -> Result<u64, JobError> {
+        self.memoize(key, async { Ok(self.now_s()) }).await
+    }
+
+    /// Waits between two looks: the longer a wait has lasted, the rarer the looks.
+    pub async fn pause(&self, began_s: u64) -> Result<(), JobError> {
+        self.run.world().sleep((self.now_s().saturating_sub(began_s) * 100).clamp(500, 5000)).await;
+        self.ensure_not_stopped()
+    }
+
+    /// As [`Run::memoize`].
+    pub async fn memoize<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        decide: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
+        let decide = Box::pin(decide);
+        self.run
+            .memoize(key, async { decide.await.and_then(|value| self.job().and(Ok(value))) })
+            .await
+    }
+
+    /// One fresh look. A look that was cut short because the job is to stop is an error.
+    pub async fn poll(
+        &self,
+        question: SurveyKind,
+        checks: &[Check],
+    ) -> Result<DeviceReport, JobError> {
+        let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
+        let (devices, checks) = (std::slice::from_ref(self.device), |_: &Device| checks.to_vec());
+        self.wait_briefly_until(|| !self.reaching().is_empty()).await;
+        let found =
+            Box::pin(survey::devices(self.run, self.registry, devices, &base, &checks)).await;
+        self.ensure_not_stopped().and(Ok(found.into_values().next().unwrap_or_default()))
+    }
+
+    /// A look with the check `state` that some member was able to make. A look that nobody could
+    /// make must not pass for a silent machine, or a healthy one would get the hardest rung.
+    pub async fn poll_until_reachable(&self, checks: &[Check]) -> Result<DeviceReport, JobError> {
+        let began_s = self.now_s();
+        loop {
+            let seen = self.poll(SurveyKind::Checks, checks).await?;
+            let Some(Err(miss)) = seen.cells.get(&Check::State) else { return Ok(seen) };
+            match self.now_s() >= began_s + self.device.entry.down_s() {
+                true if self.job()?.has_acted() => {
+                    return Err(JobError::Indeterminate(format!(
+                        "nothing can be read: {}",
+                        miss.why
+                    )));
+                }
+                true => return Err(check_failure(miss)),
+                false => self.pause(began_s).await?,
+            }
+        }
+    }
+
+    /// The machine now.
+    pub async fn status(&self) -> Result<MachineStatus, JobError> {
+        Ok(MachineStatus::of(&self.poll(SurveyKind::Checks, &machine_status::CHECKS).await?))
+    }
+
+    /// Waits a moment for something that rests on which members answer.
+    pub async fn wait_briefly_until(&self, is_so: impl Fn() -> bool) {
+        let began_s = self.now_s();
+        while !is_so() && self.now_s() < began_s + HEAR_S && self.pause(began_s).await.is_ok() {}
+    }
+
+    fn reaching(&self) -> Vec<u32> {
+        survey::members(self.run, &self.device.entry.members()).unwrap_or_default()
+    }
+
+    /// The member that is to send a request. The device's own would cut itself off half way.
+    pub async fn sending_member(&self) -> Result<u32, JobError> {
+        let own = self.device.entry.node.filter(|_| self.call.disturbs());
+        let found = || self.reaching().into_iter().find(|node| Some(*node) != own);
+        self.wait_briefly_until(|| found().is_some()).await;
+        found().ok_or_else(|| JobError::failed("no other member of `via` is online"))
+    }
+
+    /// Sends a step once. `choose` names the member; it is asked only until there is an intent.
+    pub async fn send(
+        &self,
+        key: &str,
+        (step, terms): (DeviceRequest, RequestPolicy),
+        choose: impl Future<Output = Result<u32, JobError>>,
+    ) -> Result<RequestResult, JobError> {
+        let (job, unsent) = (self.job()?, format!("unsent-{key}"));
+        if let Some(Value::String(said)) = job.recorded.get(&unsent) {
+            return Ok(RequestResult::without_record(Delivery::Nothing, said.clone()));
+        }
+        let node = match job.command(key) {
+            Some(known) => known.node,
+            None => Box::pin(choose).await?,
+        };
+        // A job of the feature level before may still share its cluster with members of that level.
+        let terms = if self.job()?.aim().is_some() || job.deadline_starts_at_run() {
+            terms
+        } else {
+            RequestPolicy::default()
+        };
+        match self
+            .run
+            .command(CommandRequest { node, terms, ..self.command_request(key, step) })
+            .await
+        {
+            Ok(record) => Ok(RequestResult::of(record)),
+            Err(JobError::Silent(why)) => {
+                Ok(RequestResult::without_record(Delivery::InDoubt, format!("node {node} {why}")))
+            }
+            Err(JobError::NotRun(why)) => {
+                let said =
+                    self.memoize(&unsent, async { Ok(format!("node {node} {why}")) }).await?;
+                Ok(RequestResult::without_record(Delivery::Nothing, said))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn command_request(&self, key: &str, mut to: DeviceRequest) -> CommandRequest {
+        if let DeviceRequest::Program { words, .. } = &mut to {
+            let reason = self.job().ok().and_then(|job| job.record.reason.clone());
+            words.insert("reason".to_owned(), reason.unwrap_or_default());
+            words.insert("user".to_owned(), self.run.caller().to_owned());
+        }
+        let target = self.device.target.clone();
+        let (logins, timeout_s) = (self.registry.logins(to.credentials(&target)), to.seconds());
+        let act = Some(Box::new(Act { target, logins, to, grant: None }));
+        CommandRequest { key: key.to_owned(), act, timeout_s, ..CommandRequest::default() }
+    }
+}

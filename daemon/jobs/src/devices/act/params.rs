@@ -1,0 +1,232 @@
+//! A call of an act: what it asks for, what it locks, and which permits cover it.
+
+use crate::JobError;
+use crate::batch::{self, Batches};
+use crate::devices::params;
+use crate::devices::rights::{self, Rights};
+use crate::error::within;
+use tiebeam_core::act::{self, ActTarget, DeviceScope};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::{State, level};
+use tiebeam_devices::act::Power;
+use tiebeam_devices::address::is_word;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::rung::Rung;
+use tiebeam_devices::select;
+use tiebeam_proto::RpcError;
+
+/// Seconds that an act may take: a drain waits for jobs that run for days.
+pub(crate) const LONGEST_S: u64 = 14 * 86_400;
+
+/// The moving window.
+pub(crate) const BATCH: Param =
+    Param { about: "devices at once: a number or \"5%\"; 50, at most 200", ..batch::BATCH };
+/// When to begin no further device.
+pub(crate) const STOP_AFTER_FAILURES: Param = Param {
+    about: "begin no more after so many failures; 5 for a restart of more than 10 devices",
+    ..batch::STOP_AFTER_FAILURES
+};
+/// Passes the rule on machines in use.
+pub(crate) const BUSY: Param =
+    Param::optional("busy", ParamType::Bool, "also if the machine has jobs or users; false");
+/// Passes the rules that guard against mistakes, never those that guard others.
+pub(crate) const FORCE: Param = Param::optional(
+    "force",
+    ParamType::Bool,
+    "also beyond per_day, and while the BMC is at work; needs a reason; false",
+);
+
+/// What the declarations of acts share.
+pub(crate) const DECLARATION: Declaration = Declaration {
+    locks,
+    precheck: |params| ActParams::read(params).map(drop),
+    state_check,
+    previews: true,
+    deadline_s: Some(LONGEST_S),
+    since_level: level::ACTS,
+    ..Declaration::ACT
+};
+
+/// What is to be done to a device.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Verb {
+    /// Bring the power into a state.
+    Switch(Power),
+    /// Climb these rungs, or else those of the device.
+    Restart(Option<Vec<Rung>>),
+    /// Run the program of this name.
+    Run(String),
+}
+
+/// The parameters that make an act what it is.
+#[derive(Clone, Debug)]
+pub(crate) struct ActParams {
+    /// The job's name.
+    pub job: &'static str,
+    /// The verb as permits and lists have it.
+    pub word: String,
+    /// The same for the job function.
+    pub verb: Verb,
+    /// Whether `force` is given.
+    pub is_forced: bool,
+}
+
+impl Verb {
+    /// The verb of a value of `to`.
+    pub fn of_power(word: &str) -> Option<Verb> {
+        match word {
+            "soft_off" => Some(Verb::Switch(Power::SoftOff)),
+            "reset" => Some(Verb::Restart(Some(vec![Rung::Reset]))),
+            "cycle" => Some(Verb::Restart(Some(vec![Rung::Cycle]))),
+            word => Power::named(word).map(Verb::Switch),
+        }
+    }
+}
+
+impl ActParams {
+    /// Reads admitted parameters; the mandatory ones tell the job.
+    pub fn read(params: &Params) -> Result<ActParams, RpcError> {
+        if params.contains_key("batch")
+            && Batches::size_of(params::text(params, "batch"), 1).is_none()
+        {
+            return Err(RpcError::invalid(
+                "batch",
+                "give a number of devices or a share: 3, \"5%\"",
+            ));
+        }
+        within(params, "stop_after_failures", 1..=i64::MAX)?;
+        within(params, "drain_s", 1..=LONGEST_S.cast_signed())?;
+        if params.contains_key("drain_s") && !params::flag(params, "drain") {
+            return Err(RpcError::invalid("drain_s", "give `drain: true`, too"));
+        }
+        let (to, program) = (params::text(params, "to"), params::text(params, "program"));
+        let (job, word, verb) = if params.contains_key("to") {
+            let wrong = || RpcError::invalid("to", "give on, off, soft_off, reset or cycle");
+            ("device_power", to, Verb::of_power(to).ok_or_else(wrong)?)
+        } else if params.contains_key("program") {
+            ("device_run", program, Verb::Run(program.to_owned()))
+        } else {
+            let names = params::texts(params, "ladder");
+            let rungs = select::items(&names).map(|name| Rung::try_from(name.to_owned()));
+            let rungs =
+                rungs.collect::<Result<_, _>>().map_err(|why| RpcError::invalid("ladder", why))?;
+            (
+                "device_reboot",
+                "reboot",
+                Verb::Restart(params.contains_key("ladder").then_some(rungs)),
+            )
+        };
+        Ok(ActParams { job, word: word.to_owned(), verb, is_forced: params::flag(params, "force") })
+    }
+
+    /// Declines `force` without a reason.
+    pub fn check_reason(&self, reason: Option<&str>) -> Result<(), JobError> {
+        match self.is_forced && reason.is_none_or(|why| why.trim().is_empty()) {
+            true => Err(JobError::Declined("`force` needs a reason".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the act counts for `per_day`.
+    pub fn restarts(&self) -> bool {
+        matches!(self.verb, Verb::Restart(_))
+    }
+
+    /// Whether the act may take a machine down.
+    pub fn disturbs(&self) -> bool {
+        self.verb != Verb::Switch(Power::On)
+    }
+
+    /// The rungs for a device.
+    pub fn rungs(&self, device: &Device) -> Vec<Rung> {
+        match &self.verb {
+            Verb::Restart(Some(rungs)) => rungs.clone(),
+            _ => device.entry.rungs(),
+        }
+    }
+
+    /// The permits that cover this call on these devices.
+    pub(crate) fn permits(&self, rights: &Rights<'_>, devices: &[Device]) -> Vec<u64> {
+        // A ladder of one's own could name any program.
+        let is_own =
+            |one: &Device| self.rungs(one).iter().all(|rung| one.entry.rungs().contains(rung));
+        if self.is_forced || self.job == "device_reboot" && !devices.iter().all(is_own) {
+            return Vec::new();
+        }
+        let names = Vec::from_iter(devices.iter().map(|device| &device.target.name));
+        rights.covering((self.job, &self.word), &names)
+    }
+}
+
+/// Whether the job acts itself. The text alone decides, so admission and the job always agree.
+pub(super) fn is_one(params: &Params) -> bool {
+    let selectors = params::selectors(params);
+    let items = Vec::from_iter(select::items(&selectors));
+    matches!(items[..], [name] if name != "all" && is_word(name, 63))
+}
+
+fn locks(state: &State, params: &Params) -> Vec<Lock> {
+    let one = is_one(params).then(|| {
+        let registry = Registry::for_one(&state.config, &params::selectors(params).concat());
+        params::devices(&registry, params)
+    });
+    let Some(Device { target, .. }) = one.and_then(|found| found.ok()?.pop()) else {
+        return Vec::new();
+    };
+    let bmc = target.bmc.map(|bmc| Lock::read(format!("bmcs/{}", bmc.address)));
+    [act::lock(&target.name)].into_iter().chain(bmc).collect()
+}
+
+/// The scope of a call of `job`. An unknown device is refused like a device of others.
+pub(crate) fn scope(
+    job: &str,
+    state: &State,
+    caller: Principal<'_>,
+    params: &Params,
+) -> DeviceScope {
+    let has_permit = state.permits_of(caller.user, caller.now).next().is_some();
+    // A child job inherits its permits, and is always about one device.
+    if !has_permit && !state.is_issuer(caller.user) && !is_one(params) {
+        return DeviceScope::default();
+    }
+    let registry = Registry::of(&state.config);
+    let rights = Rights::of(state, caller, &registry);
+    let call = ActParams::read(params).ok().filter(|call| call.job == job);
+    let Some((call, devices)) = call.zip(params::devices(&rights.narrow(registry), params).ok())
+    else {
+        return DeviceScope::default();
+    };
+    let aim =
+        devices.first().filter(|_| is_one(params)).map(|Device { entry, target }| ActTarget {
+            device: target.name.clone(),
+            verb: call.word.clone(),
+            restarts: call.restarts(),
+            member: entry.node.filter(|_| call.disturbs()),
+        });
+    DeviceScope { permits: call.permits(&rights, &devices), aim, paid: None }
+}
+
+fn state_check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
+    let (registry, call) = (rights::visible(state, caller), ActParams::read(params)?);
+    let devices = params::devices(&registry, params)?;
+    if devices.is_empty() {
+        return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
+    }
+    let asks_slurm = params::flag(params, "drain") || params::flag(params, "resume");
+    for Device { entry, target } in &devices {
+        let lacked = match () {
+            () if call.job == "device_power" && target.bmc.is_none() => "bmc",
+            () if asks_slurm && entry.scheduler.is_none() => "scheduler",
+            () => continue,
+        };
+        let error = RpcError::invalid("devices", format!("{} has no `{lacked}`", target.name));
+        return Err(error.hint(format!("set it by device_set, or add `!{}`", target.name)));
+    }
+    match &call.verb {
+        Verb::Restart(Some(rungs)) => registry.check_ladder(rungs),
+        Verb::Run(program) => registry.task("program", program).map(drop),
+        Verb::Restart(None) | Verb::Switch(_) => Ok(()),
+    }
+}

@@ -1,0 +1,89 @@
+//! Bringing the power into a state. What the BMC answers to a request decides nothing: only the
+//! power that is read afterwards does.
+
+use super::device_handle::{Delivery, DeviceHandle, REQUEST, RESTORING, check_failure};
+use super::preconditions;
+use crate::JobError;
+use serde_json::{Value, json};
+use tiebeam_devices::act::{DeviceRequest, Power};
+use tiebeam_devices::cell::Cell;
+use tiebeam_devices::check::Check;
+use tiebeam_devices::probe_protocol::SurveyKind;
+
+/// Requests for one change: busy BMCs drop some.
+const REQUESTS_MAX: u32 = 5;
+
+/// The act of `device_power` with on, off or soft_off.
+pub(super) async fn to(
+    machine: &DeviceHandle<'_>,
+    to: Power,
+    told: &mut Value,
+) -> Result<(), JobError> {
+    let entry = &machine.device.entry;
+    *told = json!({"by": machine.device.target.bmc.as_ref().map(|bmc| bmc.kind), "sent": 0});
+    let before = async {
+        let (master, power) = watch(machine, to, 0).await?;
+        Ok((master, power.map_err(|miss| check_failure(&miss))?))
+    };
+    told["power"] = machine.memoize("before", before).await?.1;
+    // A second press of the power button could start a machine that has just gone down.
+    let (most, wait_s) =
+        if to == Power::SoftOff { (1, entry.up_s()) } else { (REQUESTS_MAX, entry.down_s()) };
+    let mut said = String::new();
+    for nth in 1..=most {
+        if told["power"] == to.as_str() {
+            break;
+        }
+        let request = (DeviceRequest::Power(to), REQUEST);
+        let answer =
+            machine.send(&format!("power-{nth}"), request, preconditions::gate(machine)).await?;
+        said = answer.said;
+        if answer.sent == Delivery::Nothing {
+            return Err(JobError::Failed(said));
+        }
+        (told["sent"], told["power"]) = (json!(nth), Value::Null);
+        let (_, power) =
+            machine.memoize(&format!("after-{nth}"), watch(machine, to, wait_s)).await?;
+        let unread = |miss| format!("the power cannot be read after the request: {miss}");
+        told["power"] = power.map_err(|miss| JobError::Indeterminate(unread(miss)))?;
+        if answer.sent == Delivery::InDoubt && told["power"] != to.as_str() {
+            return Err(JobError::Indeterminate(said));
+        }
+    }
+    match told["power"].as_str().unwrap_or_default() {
+        power if power == to.as_str() => Ok(()),
+        power => Err(JobError::Failed(format!("the power is still {power}; last {said}"))),
+    }
+}
+
+/// Switches a machine on that the rung `key` has left off. No rule stands in the way of that.
+pub(super) async fn back_on(machine: &DeviceHandle<'_>, key: &str) -> Result<(), JobError> {
+    for nth in 1..=REQUESTS_MAX {
+        let key = format!("{key}-on-{nth}");
+        machine
+            .send(&key, (DeviceRequest::Power(Power::On), RESTORING), machine.sending_member())
+            .await?;
+        let read = watch(machine, Power::On, machine.device.entry.down_s());
+        if machine.memoize(&key, read).await?.1 == Ok(json!("on")) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Reads the power until it is the wanted one or the time is over; with the master that read it.
+async fn watch(
+    machine: &DeviceHandle<'_>,
+    to: Power,
+    wait_s: u64,
+) -> Result<(u32, Cell), JobError> {
+    let began_s = machine.now_s();
+    loop {
+        let mut seen = machine.poll(SurveyKind::Checks, &[Check::Power]).await?;
+        if *seen.value(&Check::Power) == to.as_str() || machine.now_s() >= began_s + wait_s {
+            let power = seen.cells.remove(&Check::Power).unwrap_or(Ok(Value::Null));
+            return Ok((machine.run.world().master().0, power));
+        }
+        machine.pause(began_s).await?;
+    }
+}

@@ -1,0 +1,54 @@
+//! Parameters that jobs on devices have in common, read alike at admission and in the job.
+
+use super::rights;
+use serde_json::Value;
+use tiebeam_core::State;
+use tiebeam_core::declaration::{Param, ParamType, Params, Principal};
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::select::{self, Selector};
+use tiebeam_proto::RpcError;
+
+/// The parameter that chooses devices.
+pub(crate) const DEVICES: Param = Param::mandatory(
+    "devices",
+    ParamType::Lines,
+    "names, ranges such as n[01-20], `all`, `group:g`, `label=value`, `maker=GIGA*`, `!not-these`",
+);
+/// The same where it may be left out and then means all.
+pub(crate) const DEVICES_OR_ALL: Param = Param { mandatory: false, ..DEVICES };
+
+/// A text parameter; empty if it was not given.
+pub(crate) fn text<'a>(params: &'a Params, name: &str) -> &'a str {
+    params.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// A flag; false if it was not given.
+pub(crate) fn flag(params: &Params, name: &str) -> bool {
+    params.get(name) == Some(&Value::Bool(true))
+}
+
+/// The texts of a list parameter.
+pub(crate) fn texts(params: &Params, name: &str) -> Vec<String> {
+    params.get(name).into_iter().flat_map(select::texts).map(str::to_owned).collect()
+}
+
+/// The selectors of `devices`.
+pub(crate) fn selectors(params: &Params) -> Vec<String> {
+    if params.contains_key("devices") { texts(params, "devices") } else { vec!["all".to_owned()] }
+}
+
+/// The devices that `devices` chooses.
+pub(crate) fn devices(registry: &Registry, params: &Params) -> Result<Vec<Device>, RpcError> {
+    let names = Selector::new(&registry.devices).choose(&selectors(params))?;
+    names.iter().map(|name| registry.device(name)).collect()
+}
+
+/// Refuses a call whose `devices` names something unknown.
+pub(crate) fn check_devices(
+    state: &State,
+    caller: Principal<'_>,
+    params: &Params,
+) -> Result<(), RpcError> {
+    Selector::new(&rights::visible(state, caller).devices).choose(&selectors(params)).map(drop)
+}

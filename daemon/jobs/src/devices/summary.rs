@@ -1,0 +1,64 @@
+//! An answer about many devices that fits a screen: a host list for each result.
+
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::hostlist::fold;
+
+/// Names by result, and by explanation.
+#[derive(Debug, Default)]
+pub(crate) struct ResultSummary {
+    results: BTreeMap<&'static str, Vec<String>>,
+    reasons: BTreeMap<String, Vec<String>>,
+}
+
+fn folded(names: &[String]) -> Value {
+    fold(names.iter().map(String::as_str)).into()
+}
+
+impl ResultSummary {
+    /// Notes a result.
+    pub fn note(&mut self, result: &'static str, name: &str) {
+        self.results.entry(result).or_default().push(name.to_owned());
+    }
+
+    /// Notes a look that did not work, under its worst fault. False if there is no miss.
+    pub fn note_misses<'a>(
+        &mut self,
+        name: &str,
+        misses: impl Iterator<Item = &'a CheckFailure>,
+    ) -> bool {
+        let mut faults = Vec::new();
+        for miss in misses {
+            self.reasons.entry(miss.why.clone()).or_default().push(name.to_owned());
+            faults.push(miss.fault);
+        }
+        let Some(first) = faults.first() else { return false };
+        self.note(
+            if faults.contains(&CheckFailureKind::Changed) { "changed" } else { first.as_str() },
+            name,
+        );
+        true
+    }
+
+    /// The counts in words, the greatest first.
+    pub fn summary(&self) -> String {
+        let mut counts = Vec::from_iter(self.results.iter().map(|(word, all)| (word, all.len())));
+        counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        let counts: Vec<String> = counts.iter().map(|(word, n)| format!("{word} {n}")).collect();
+        if counts.is_empty() { "nothing to do".to_owned() } else { counts.join(", ") }
+    }
+
+    /// The job's output.
+    pub fn output(&self) -> Value {
+        let mut output = json!({"summary": self.summary()});
+        for (result, names) in &self.results {
+            output[*result] = folded(names);
+        }
+        if !self.reasons.is_empty() {
+            let reasons = self.reasons.iter().map(|(why, names)| (why.clone(), folded(names)));
+            output["why"] = Map::from_iter(reasons).into();
+        }
+        output
+    }
+}

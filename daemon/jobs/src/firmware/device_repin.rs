@@ -1,0 +1,31 @@
+//! `device_repin`: the short part that pins a BMC's new key. The job is in no list.
+
+use super::options::{self, DEVICE};
+use crate::devices::params;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::registry::Registry;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_repin",
+        params: &[DEVICE, Param::mandatory("pin", ParamType::Line, "of the new key")],
+        locks: |_, _| vec![Lock::write("devices")],
+        ..options::MODIFY
+    },
+    run: |run| Box::pin(device_repin(run)),
+};
+
+async fn device_repin(run: Run) -> Result<Value, JobError> {
+    let registry = Registry::of(&run.state().config);
+    let bmc = |device: &Device| device.target.bmc.as_ref().map(|bmc| bmc.address.clone());
+    let own = bmc(&registry.device(params::text(run.params(), "device"))?);
+    for device in params::devices(&registry, &Params::new())?.iter().filter(|one| bmc(one) == own) {
+        run.set(&path(&["devices", &device.target.name, "pins", "bmc"]), json!(run.text("pin")))?;
+    }
+    Ok(Value::Null)
+}

@@ -1,0 +1,193 @@
+//! `device_return`: the one way back into service, after success, failure, cancel and crash alike.
+//!
+//! The job does not take the lock of acts. While the job waits for the next update of its machine,
+//! that update's parts would queue behind it for ever. The hold keeps acts away instead.
+
+use super::inventory::{self, FirmwareStatus};
+use super::maintenance::{self, STALL_POLLS};
+use super::options::{self, CALL, DEVICE};
+use super::preconditions;
+use super::wait::PollTimer;
+use crate::devices::act::device_handle::{ASIDE, DeviceHandle};
+use crate::devices::act::params::ActParams;
+use crate::devices::act::{drain, members};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::State;
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+use tiebeam_devices::act::{DeviceRequest, Power};
+use tiebeam_devices::firmware::inventory::Depth;
+use tiebeam_devices::firmware::write_outcome::{AGREEING_POLLS, DARK_POLLS};
+use tiebeam_devices::hold::{Hold, Undo};
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "device_return",
+        summary: "Bring a held machine back into service",
+        description: "Waits until the BMC is at rest and the machine is as it was. Then ends its \
+                      maintenance mode, drain, suspension and hold. The master starts this after \
+                      each update. Returns `{result, versions, undone}`.",
+        params: &[
+            DEVICE,
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "although it is not at rest; needs a reason; false",
+            ),
+            Param::optional("after", ParamType::JobId, "only if the hold is that of this job"),
+        ],
+        examples: &[r#"{"device": "web-04"}"#],
+        locks: |state, params| options::service_locks(state, params, Lock::read),
+        state_check: |state, _, params| options::device(state, params).map(drop),
+        deadline_s: Some(86_400),
+        ..options::ACT
+    },
+    run: |run| Box::pin(device_return(run)),
+};
+
+async fn device_return(run: Run) -> Result<Value, JobError> {
+    let (registry, device) = options::device(&run.state(), run.params())?;
+    let call = ActParams { is_forced: run.flag("force", false), ..CALL.clone() };
+    let machine = DeviceHandle::new(&run, &registry, &call, &device);
+    call.check_reason(machine.job()?.record.reason.as_deref())?;
+    let is_meant =
+        |hold: &&Hold| run.text("after").is_none_or(|job| hold.job.as_deref() == Some(job));
+    let current = Hold::on(&run.state().config, machine.name());
+    let Some(hold) = current.as_ref().filter(is_meant) else {
+        return Ok(json!({"result": "not held"}));
+    };
+    let mut versions = machine.memoize("rested", until_rested(&machine, hold, true)).await?;
+    if versions.is_none() {
+        machine
+            .send("on", (DeviceRequest::Power(Power::On), ASIDE), machine.sending_member())
+            .await?;
+        versions = machine.memoize("started", until_rested(&machine, hold, false)).await?;
+    }
+    let mut undone: Vec<&Undo> = Vec::new();
+    for step in &hold.undo {
+        match Box::pin(undo(&machine, *step)).await {
+            Err(JobError::Failed(why)) if call.is_forced => run.warn(why),
+            ended => undone.extend(ended?.then_some(step)),
+        }
+    }
+    // Nobody else changes the hold of a job, so nothing is read that could have gone stale.
+    let at = path(&["devices", machine.name(), "held"]);
+    hold.over.as_ref().map_or_else(|| run.remove(&at), |person| run.set(&at, json!(person)))?;
+    Ok(json!({"result": "returned", "versions": versions, "undone": undone}))
+}
+
+fn versions(seen: &FirmwareStatus) -> Value {
+    Value::from_iter(seen.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
+}
+
+/// The versions that run; `None` if the machine stays off and `may_start`.
+async fn until_rested(
+    machine: &DeviceHandle<'_>,
+    hold: &Hold,
+    may_start: bool,
+) -> Result<Option<Value>, JobError> {
+    let tell = |why: &str| format!("{}: {why}", machine.name());
+    let wait = PollTimer::new(machine);
+    while let Some(why) = machine.run.world().latest_state().taken(machine.name()) {
+        if machine.call.is_forced {
+            return Err(JobError::Declined(why));
+        }
+        if wait.polls_elapsed(DARK_POLLS) {
+            return Err(JobError::Failed(why));
+        }
+        wait.pause(0, &tell(&why)).await?;
+    }
+    let (wait, was) = (PollTimer::new(machine), hold.was.as_deref());
+    loop {
+        let why = match inventory::one(machine, Depth::Watch(None)).await? {
+            seen if machine.call.is_forced => {
+                return Ok(Some(seen.as_ref().map_or(json!({}), versions)));
+            }
+            Err(miss) if inventory::is_lasting(&miss) => return Err(JobError::Failed(miss.why)),
+            Err(miss) => miss.to_string(),
+            Ok(seen) => {
+                match if was == Some("up") {
+                    seen.firmware.busy_reason()
+                } else {
+                    seen.busy_reason()
+                } {
+                    Some(why) => why,
+                    None if matches!(was, Some("up" | "on")) && !seen.has_power("on") => {
+                        if may_start && seen.has_power("off") && wait.polls_elapsed(AGREEING_POLLS)
+                        {
+                            return Ok(None);
+                        }
+                        "its power is not on".to_owned()
+                    }
+                    None if was == Some("up") && !machine.status().await?.is_up() => {
+                        "it is not up".to_owned()
+                    }
+                    None if hold.undo.contains(&Undo::Node)
+                        && was != Some("off")
+                        && is_missed(machine) =>
+                    {
+                        "its daemon does not answer".to_owned()
+                    }
+                    None if preconditions::may_go_on(machine, machine.name()) => {
+                        "its update may still go on".to_owned()
+                    }
+                    None => return Ok(Some(versions(&seen))),
+                }
+            }
+        };
+        if wait.polls_elapsed(DARK_POLLS) {
+            return Err(JobError::Failed(why));
+        }
+        wait.pause(0, &tell(&why)).await?;
+    }
+}
+
+/// Whether the machine is a member whose daemon does not answer.
+fn is_missed(machine: &DeviceHandle<'_>) -> bool {
+    members::at_stake(machine).is_some_and(|node| machine.run.world().node_state(node) != "online")
+}
+
+/// False if the step is left to whoever has taken the machine out since.
+async fn undo(machine: &DeviceHandle<'_>, step: Undo) -> Result<bool, JobError> {
+    match (step, &machine.device.entry) {
+        (Undo::Vcenter, entry) if entry.host.is_some() => {
+            machine.memoize("connected", until_host(machine, false)).await?;
+            maintenance::ask_vcenter(machine, "exit", false).await?;
+            machine.memoize("exited", until_host(machine, true)).await.and(Ok(true))
+        }
+        (Undo::Scheduler, entry) if entry.scheduler.is_some() => drain::undrain(machine).await,
+        (Undo::Node, entry) if entry.node.is_some() => {
+            let marks = entry.node.map(|node| State::node_path(node).child("suspended"));
+            marks
+                .filter(|at| machine.run.state().config.get(at).is_some())
+                .map_or(Ok(()), |at| machine.run.remove(&at))
+                .and(Ok(true))
+        }
+        _ => Err(JobError::Failed(format!("its entry no longer says how to undo {}", json!(step)))),
+    }
+}
+
+/// Waits until vCenter reaches the host again, and then perhaps until the host `serves`.
+async fn until_host(machine: &DeviceHandle<'_>, serves: bool) -> Result<(), JobError> {
+    let wait = PollTimer::new(machine);
+    loop {
+        let why = match maintenance::host(machine).await? {
+            Some(Err(miss)) if inventory::is_lasting(&miss) || machine.call.is_forced => {
+                return Err(JobError::Failed(miss.why));
+            }
+            Some(Err(miss)) => miss.why,
+            Some(Ok(host)) if !host.is_connected => "vCenter does not reach the host".to_owned(),
+            Some(Ok(host)) if serves && (host.is_in_maintenance || host.entering.is_some()) => {
+                let said = host.failure.map(|why| format!(": {why}")).unwrap_or_default();
+                format!("vCenter keeps the host in maintenance mode{said}")
+            }
+            _ => return Ok(()),
+        };
+        if wait.polls_elapsed(STALL_POLLS) || machine.call.is_forced && !serves {
+            return Err(JobError::Failed(why));
+        }
+        wait.pause(50, &format!("{}: {why}", machine.name())).await?;
+    }
+}

@@ -1,0 +1,58 @@
+//! `firmware_flash`: one image on one target.
+
+use super::options::{self, DEVICE, LIMIT_S};
+use super::{flash, preconditions, references};
+use crate::Job;
+use tiebeam_core::State;
+use tiebeam_core::act::{self, ActTarget, DeviceScope};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
+use tiebeam_core::lock::Lock;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "firmware_flash",
+        summary: "Write one image to one target of a device that you hold",
+        description: "Ok once the machine runs the image's version. The image is written once, \
+                      whichever member dies meanwhile. Returns `{result, from, to, task, \
+                      attempts}`. firmware_update also drains machines and brings them back.",
+        params: &options::with_handed_down::<13>(&[
+            DEVICE,
+            Param::mandatory("target", ParamType::IntOrLine, "as firmware_status names it")
+                .strings_at(&[""]),
+            Param::mandatory("image", ParamType::Line, "a stored image"),
+            Param::optional("from", ParamType::Line, "the version that must run now"),
+        ]),
+        examples: &[r#"{"device": "web-04", "target": "BIOS", "image": "r750-bios-1.15.2"}"#],
+        locks,
+        precheck: options::check,
+        state_check: |state, _, params| {
+            preconditions::required(&options::device(state, params)?.0, params)?;
+            references::image(state, params).map(drop)
+        },
+        scope: Some(scope),
+        // `limit_s` ends the job first, while that can still look.
+        deadline_s: Some(2 * LIMIT_S.1),
+        ..options::ACT
+    },
+    run: |run| Box::pin(flash::run(run)),
+};
+
+/// The device, and its whole BMC.
+pub(super) fn locks(state: &State, params: &Params) -> Vec<Lock> {
+    let Ok((_, device)) = options::device(state, params) else { return Vec::new() };
+    let bmc = device.target.bmc.map(|bmc| Lock::write(format!("bmcs/{}", bmc.address)));
+    [act::lock(&device.target.name)].into_iter().chain(bmc).collect()
+}
+
+/// No permit covers a call; a part inherits those of its whole.
+fn scope(state: &State, _: Principal<'_>, params: &Params) -> DeviceScope {
+    let takes_down =
+        |_: &u32| references::image(state, params).is_ok_and(|image| image.restarts_host());
+    let aim = options::device(state, params).ok().map(|(_, device)| ActTarget {
+        device: device.target.name,
+        verb: "firmware".to_owned(),
+        restarts: false,
+        member: device.entry.node.filter(takes_down),
+    });
+    DeviceScope { aim, ..DeviceScope::default() }
+}

@@ -1,0 +1,35 @@
+//! `firmware_image_delete`: forgets an image.
+
+use super::{options, references};
+use crate::devices::params;
+use crate::{Job, JobError, Run};
+use serde_json::Value;
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "firmware_image_delete",
+        summary: "Forget a firmware image",
+        description: "Declined while a live job or a snapshot needs the image. Members remove \
+                      the file two hours later.",
+        params: &[
+            Param::mandatory("image", ParamType::Line, "a stored image"),
+            Param::optional("force", ParamType::Bool, "although a snapshot needs it; false"),
+        ],
+        examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
+        locks: |_, _| vec![Lock::write("firmware/images")],
+        state_check: |state, _, params| references::image(state, params).map(drop),
+        ..options::MODIFY
+    },
+    run: |run| Box::pin(firmware_image_delete(run)),
+};
+
+async fn firmware_image_delete(run: Run) -> Result<Value, JobError> {
+    let name = params::text(run.params(), "image");
+    run.revision_at(&path(&["firmware"]));
+    references::image(&run.state(), run.params())?;
+    references::check_idle(&run, name).and(references::check_snapshots(&run, name))?;
+    run.remove(&path(&["firmware", "images", name])).and(Ok(Value::Null))
+}

@@ -1,0 +1,257 @@
+//! `firmware_image_load`: brings images in.
+//!
+//! The job holds no lock while it reads. If other images have come meanwhile, the function runs
+//! again from what it has recorded, so two loads of one package make one image.
+
+use super::{image_replicas, options, references, selection};
+use crate::devices::{params, survey};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+use tiebeam_core::{State, level};
+use tiebeam_devices::entry::check_name;
+use tiebeam_devices::firmware::image::{Image, Images, STRING_FIELDS, images};
+use tiebeam_devices::firmware::image_requests::{
+    ImageRequest, ImportRequest, ImportResult, Listed,
+};
+use tiebeam_devices::firmware::metadata::normalise;
+use tiebeam_devices::registry::{Registry, find};
+use tiebeam_proto::{Outcome, RpcError};
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "firmware_image_load",
+        summary: "Bring firmware images in",
+        description: "Reads Dell's catalog, HPE's fwpkg, a zip, an rpm or a description (json), or \
+                      all of those in a folder. A bare file needs `image` and `fields`. Of a \
+                      catalog it takes what fits a registered device. Returns `{added, known, \
+                      refused}`, and `skipped` for a catalog.",
+        params: &[
+            Param::mandatory(
+                "from",
+                ParamType::Line,
+                "a path below images.folder, https://…, s3://VOLUME/…",
+            ),
+            Param::optional("tag", ParamType::Line, "the tag of what is added"),
+            Param::optional("image", ParamType::Line, "the name for a bare file"),
+            Param::optional(
+                "fields",
+                ParamType::Dict,
+                "{component, fits, version, …} of a bare file",
+            )
+            .strings_at(&STRING_FIELDS),
+            Param::optional(
+                "via",
+                ParamType::Nodes,
+                "the members that have or reach the files; any",
+            ),
+            Param::optional("sha256", ParamType::Line, "the checksum of the file; allows http://"),
+            Param::optional(
+                "models",
+                ParamType::Lines,
+                "of a catalog, also all for these models: [R750]",
+            ),
+            Param::optional("all", ParamType::Bool, "of a catalog, every package; false"),
+            Param::optional("tools", ParamType::Bool, "also driver packs and diagnostics; false"),
+            Param::optional(
+                "download",
+                ParamType::Bool,
+                "fetch missing files from the maker; false",
+            ),
+        ],
+        previews: true,
+        examples: &[r#"{"from": "r750-2026-10.zip"}"#],
+        state_check: |state, _, params| order(state, params).map(drop),
+        ..options::ACT
+    },
+    run: |run| Box::pin(firmware_image_load(run)),
+};
+
+fn order(state: &State, params: &Params) -> Result<ImportRequest, RpcError> {
+    let from = params::text(params, "from");
+    let catalogs = images(&state.config).into_values().filter_map(|image| image.catalog);
+    let mut load = ImportRequest {
+        from: from.to_owned(),
+        bare: bare(params)?,
+        sha256: sha256(state, params)?,
+        known_catalogs: BTreeSet::from_iter(catalogs).into_iter().collect(),
+        ..ImportRequest::default()
+    };
+    if let Some((_, fields)) = &load.bare {
+        references::check_level(state, fields)?;
+    }
+    let is_catalog = from.to_lowercase().trim_end_matches(".gz").ends_with(".xml");
+    let wrong = |why: &str| Err(RpcError::invalid("from", why));
+    match from.split_once("://") {
+        _ if from.is_empty()
+            || (load.bare.is_some() || load.sha256.is_some()) && from.ends_with('/') =>
+        {
+            return wrong("name a file");
+        }
+        Some(("https" | "http", rest)) if rest.contains(['@', '?']) => {
+            return wrong("the record would keep a login or token in the URL; use a remote volume");
+        }
+        Some(("http", _)) if load.sha256.is_none() && (!is_catalog || load.bare.is_some()) => {
+            return wrong(
+                "http:// needs a checksum: give `sha256`, name a catalog, or use https://",
+            );
+        }
+        None | Some(("https" | "http", _)) => {}
+        Some(("s3" | "volume", rest)) => {
+            let (registry, (name, key)) =
+                (Registry::of(&state.config), rest.split_once('/').unwrap_or((rest, "")));
+            let volume = find(&registry.volumes, ("from", "remote volume"), name)?;
+            load.logins = registry.logins(&volume.credential);
+            (load.from, load.bucket) = match volume.url.strip_prefix("file://") {
+                _ if key.split('/').any(|part| part == "..") => {
+                    return wrong("give a path without `..`");
+                }
+                Some(folder) => (format!("{}/{key}", folder.trim_end_matches('/')), None),
+                None => (key.to_owned(), Some(volume.clone())),
+            };
+        }
+        Some(_) => return wrong("give a path, https://…, s3://VOLUME/… or volume://VOLUME/…"),
+    }
+    Ok(load)
+}
+
+fn sha256(state: &State, params: &Params) -> Result<Option<String>, RpcError> {
+    let Some(hex) = params.get("sha256").and_then(Value::as_str) else { return Ok(None) };
+    // A member of an older version would not check the file.
+    if state.feature_level < level::MAKERS {
+        return Err(RpcError::not_in_this_version("sha256"));
+    }
+    if hex.len() != 64 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(RpcError::invalid("sha256", "give 64 hex digits, as sha256sum prints them"));
+    }
+    Ok(Some(hex.to_owned()))
+}
+
+fn bare(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
+    let (name, mut fields) =
+        match (params.get("image").and_then(Value::as_str), params.get("fields")) {
+            (None, None) => return Ok(None),
+            (Some(name), Some(fields)) => (name, fields.clone()),
+            (name, _) => {
+                return Err(RpcError::invalid(
+                    name.map_or("image", |_| "fields"),
+                    "a bare file needs `image` and `fields`",
+                ));
+            }
+        };
+    normalise(&mut fields);
+    check_name("image", name).and(Image::read(&fields)).and(Ok(Some((name.to_owned(), fields))))
+}
+
+/// Has the first member that can do so read the files.
+async fn read_by_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, JobError> {
+    let via = run.param("via").map_or(vec!["all".to_owned()], |_| run.texts("via"));
+    let mut failures = Vec::new();
+    for node in survey::members(run, &via).map_err(|miss| JobError::Failed(miss.why))? {
+        run.world().progress(0, &format!("node {node} reads"));
+        match image_replicas::request(run, node, ImageRequest::Load(Box::new(load.clone()))).await {
+            Ok(loaded) => return Ok(loaded),
+            Err(why) => failures.push(format!("node {node}: {why}")),
+        }
+    }
+    Err(JobError::Failed(format!("no member could read it. {}", failures.join("; "))))
+}
+
+/// Reads the files, and has the other members copy them. Only a catalog costs a look at the BMCs.
+async fn read(run: &Run) -> Result<ImportResult, JobError> {
+    let mut load = order(&run.state(), run.params())?;
+    let mut loaded = read_by_any(run, &load).await?;
+    if loaded.needs_selection {
+        if run.state().feature_level < level::MAKERS {
+            return Err(RpcError::not_in_this_version("from").into());
+        }
+        load.selection = Some(Box::pin(selection::of(run)).await?);
+        loaded = read_by_any(run, &load).await?;
+    }
+    for (name, fields) in loaded.images.iter().filter(|_| !run.is_preview()) {
+        run.world().progress(50, &format!("members copy {name}"));
+        image_replicas::servers(run, &Image::read(fields)?.file)
+            .await?
+            .map_err(JobError::Failed)?;
+    }
+    Ok(loaded)
+}
+
+fn preview(loaded: ImportResult) -> Result<Value, JobError> {
+    let mut files = loaded.listed;
+    for (image, fields) in loaded.images {
+        let file = Image::read(&fields)?.file;
+        files.push(Listed { image, file: file.name, bytes: file.bytes });
+    }
+    let bytes: u64 = files.iter().map(|file| file.bytes).sum();
+    let skipped = loaded.skipped.unwrap_or(0);
+    Ok(json!({"files": files, "bytes": bytes, "refused": loaded.refused, "skipped": skipped}))
+}
+
+/// The name of the image that makes a new one needless.
+fn known_as<'a>(
+    name: &str,
+    image: &Image,
+    stored: &'a Images,
+    added: &'a Images,
+) -> Option<&'a String> {
+    let has_file = |other: &Image| other.file.sha256 == image.file.sha256;
+    // A catalog's image says more than one that a person has described.
+    if image.catalog.is_some() {
+        return stored
+            .get_key_value(name)
+            .filter(|(_, other)| has_file(other))
+            .map(|(name, _)| name);
+    }
+    // One package may describe one file for several targets.
+    let same = stored.iter().filter(|(other_name, other)| {
+        has_file(other) && (*other_name == name || !other.fits.differs_by_model_alone(&image.fits))
+    });
+    let twin =
+        || stored.iter().chain(added).find(|(_, other)| *other == image || other.is_twin(image));
+    same.max_by_key(|(other, _)| *other == name).or_else(twin).map(|(name, _)| name)
+}
+
+async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
+    let loaded = run.memoize("loaded", read(&run)).await?;
+    if run.is_preview() {
+        return preview(loaded);
+    }
+    let ImportResult { images: found, mut refused, skipped, .. } = loaded;
+    run.acquire(Lock::write("firmware/images")).await?;
+    let at = path(&["firmware", "images"]);
+    run.revision_at(&at);
+    let stored = images(&run.state().config);
+    let mut added = Images::new();
+    let mut known = Vec::new();
+    for (name, mut fields) in found {
+        run.text("tag").into_iter().for_each(|tag| fields["tags"] = json!([tag]));
+        let image = Image::read(&fields)?;
+        if let Some(other) = known_as(&name, &image, &stored, &added) {
+            known.push(other.clone());
+        } else if let Err(error) =
+            check_name("name", &name).and(references::check_level(&run.state(), &fields))
+        {
+            refused.insert(image.file.name, error.message);
+        } else if stored.contains_key(&name) || added.contains_key(&name) {
+            refused.insert(image.file.name, format!("another image has the name {name}"));
+        } else {
+            run.set(&at.child(&name), fields)?;
+            added.insert(name, image);
+        }
+    }
+    let mut output =
+        json!({"added": Vec::from_iter(added.keys()), "known": known, "refused": refused});
+    skipped.into_iter().for_each(|count| output["skipped"] = json!(count));
+    if added.is_empty() && known.is_empty() {
+        let first = refused.first_key_value().map(|(file, why)| format!(". {file}: {why}"));
+        let unfit =
+            skipped.map(|_| ". No package fits a registered device; see `models`".to_owned());
+        let text = format!("no image was found{}", first.or(unfit).unwrap_or_default());
+        return Err(JobError::Partly { outcome: Outcome::Failed, text, output });
+    }
+    Ok(output)
+}

@@ -1,0 +1,75 @@
+//! `firmware_queue_clear`: deletes the jobs of a BMC whose queue is stuck.
+
+use super::options::{self, CALL, DEVICE};
+use super::{firmware_flash, flash};
+use crate::devices::act::device_handle::{ASIDE, Delivery, DeviceHandle};
+use crate::devices::act::preconditions::{check_hold, decline_if};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::level;
+use tiebeam_devices::act::{DeviceRequest, Update};
+use tiebeam_devices::firmware::update_task::Phase;
+use tiebeam_devices::hold::Hold;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "firmware_queue_clear",
+        summary: "Delete all jobs in the queue of a device's iDRAC",
+        description: "For a job that is stuck and declines every plan. The iDRAC also drops \
+                      settings that wait for a restart. Declined while a job runs there. Returns \
+                      `{result, deleted}`, with the update jobs that were open.",
+        params: &[
+            DEVICE,
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "also a job that runs; restarts the Lifecycle Controller; needs a reason; false",
+            ),
+        ],
+        examples: &[r#"{"device": "web-04"}"#],
+        locks: firmware_flash::locks,
+        state_check: |state, _, params| options::device(state, params).map(drop),
+        since_level: level::MAKERS,
+        ..options::ACT
+    },
+    run: |run| Box::pin(firmware_queue_clear(run)),
+};
+
+async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
+    let (registry, device) = options::device(&run.state(), run.params())?;
+    let machine = DeviceHandle::new(&run, &registry, &CALL, &device);
+    let force = run.flag("force", false);
+    let open = machine.memoize("open", open_jobs(&machine, force)).await?;
+    let request = (DeviceRequest::Update(Update::ClearQueue { force }), ASIDE);
+    let answer = machine.send("clear", request, machine.sending_member()).await?;
+    let receipt = flash::receipt(&answer);
+    match (answer.sent, receipt.status) {
+        (Delivery::All, _) => Ok(json!({"result": "cleared", "deleted": open})),
+        (Delivery::Nothing, _) => Err(JobError::Failed(answer.said)),
+        (_, Some(_)) => Err(JobError::Failed(format!("the BMC answers {}", receipt.said))),
+        (_, None) => Err(JobError::Indeterminate(format!("no answer: {}", receipt.said))),
+    }
+}
+
+/// The paths of the open update jobs, unless a rule is in the way.
+async fn open_jobs(machine: &DeviceHandle<'_>, force: bool) -> Result<Vec<String>, JobError> {
+    let has_reason =
+        machine.job()?.record.reason.as_ref().is_some_and(|why| !why.trim().is_empty());
+    decline_if((force && !has_reason).then(|| "`force` needs a reason".to_owned()))?;
+    // An update that has ended keeps its hold for as long as the queue is stuck.
+    let state = machine.run.world().latest_state();
+    if Hold::on(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some()) {
+        decline_if(super::preconditions::of_hold(&state, machine.name(), machine.run.caller()))?;
+    } else {
+        check_hold(machine)?;
+    }
+    let firmware = flash::first_poll(machine).await?.firmware;
+    let unsupported = "its BMC has no job queue that Redfish can clear";
+    decline_if((!firmware.can_clear_queue).then(|| unsupported.to_owned()))?;
+    let running = firmware.tasks.iter().find(|task| task.phase == Phase::Running && !force);
+    decline_if(running.map(|task| {
+        format!("the job {} runs ({}). `force` with a reason passes that", task.path, task.said)
+    }))?;
+    Ok(firmware.tasks.into_iter().filter(|task| task.is_open()).map(|task| task.path).collect())
+}

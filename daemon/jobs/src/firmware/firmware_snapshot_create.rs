@@ -1,0 +1,103 @@
+//! `firmware_snapshot_create`: notes the versions that run.
+
+use super::{inventory, options, plan_rows, references};
+use crate::devices::params::{self, DEVICES};
+use crate::error::within;
+use crate::{Job, JobError, Run};
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+use tiebeam_devices::entry::check_name;
+use tiebeam_devices::firmware::image::images;
+use tiebeam_devices::firmware::selection::Choice;
+use tiebeam_devices::firmware::version::is_absent;
+use tiebeam_devices::hostlist;
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::time::Time;
+
+/// Ten years.
+const EXPIRY_S_MAX: i64 = 315_360_000;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "firmware_snapshot_create",
+        summary: "Note the firmware versions that run, to go back to them later",
+        description: "firmware_update with `snapshot` plans the way back. Returns `{rows, \
+                      no_way_back, unread}`.",
+        params: &[
+            Param::mandatory("name", ParamType::Line, "a new name"),
+            DEVICES,
+            Param::optional("expires_in_s", ParamType::Int, "seconds until it is deleted; never"),
+        ],
+        examples: &[r#"{"name": "october", "devices": "all"}"#],
+        locks: |_, params| {
+            vec![Lock::write(format!("firmware/snapshots/{}", params::text(params, "name")))]
+        },
+        precheck: |params| {
+            check_name("name", params::text(params, "name")).and(within(
+                params,
+                "expires_in_s",
+                1..=EXPIRY_S_MAX,
+            ))
+        },
+        state_check: params::check_devices,
+        ..options::ACT
+    },
+    run: |run| Box::pin(firmware_snapshot_create(run)),
+};
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Row<'a> {
+    target: &'a str,
+    version: &'a str,
+    image: Option<&'a String>,
+}
+
+async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
+    let (state, name) = (run.state(), params::text(run.params(), "name"));
+    if references::snapshots(&state).contains_key(name) {
+        return Err(JobError::Conflict(format!("there is a snapshot {name}; take another name")));
+    }
+    let (registry, images) = (Registry::of(&state.config), images(&state.config));
+    let devices = params::devices(&registry, run.params())?;
+    let seen = inventory::all(&run, &registry, &devices).await?;
+    let (mut all, mut unread) = (Vec::new(), Vec::new());
+    for (device, seen) in devices.iter().map(|device| device.target.name.as_str()).zip(&seen) {
+        let Ok(seen) = seen else {
+            unread.push(device);
+            continue;
+        };
+        for item in seen.firmware.items.iter().filter(|item| !is_absent(&item.version)) {
+            let image =
+                Choice { images: &images, system: &seen.system, item }.image_of(&item.version);
+            all.push((
+                device,
+                Row {
+                    target: &item.target,
+                    version: &item.version,
+                    image: image.map(|(name, _)| name),
+                },
+            ));
+        }
+    }
+    if all.is_empty() {
+        return Err(JobError::failed("no version could be read; firmware_status says why"));
+    }
+    let (all, mut targets) = (plan_rows::fold(all), BTreeMap::<_, Vec<_>>::new());
+    all.iter().for_each(|row| {
+        targets.entry(row["target"].as_str().unwrap_or_default()).or_default().push(row)
+    });
+    let taken = run.world().now();
+    let expires = run.int("expires_in_s").map(|seconds| Time(taken.0 + seconds * 1_000_000));
+    let snapshot = json!({"taken": taken, "expires": expires, "targets": targets});
+    run.set(&path(&["firmware", "snapshots", name]), plan_rows::bounded(snapshot)?)?;
+    let unread = hostlist::fold(unread);
+    if !unread.is_empty() {
+        run.warn(format!("the snapshot lacks {unread:.300}; firmware_status says why"));
+    }
+    let (lost, kept): (Vec<_>, Vec<_>) = all.iter().partition(|row| row["image"].is_null());
+    Ok(json!({"rows": kept, "no_way_back": lost, "unread": unread}))
+}

@@ -1,0 +1,28 @@
+//! `firmware_snapshot_delete`: forgets a snapshot.
+
+use super::{firmware_snapshot_create, options, references};
+use crate::devices::params;
+use crate::{Job, JobError, Run};
+use serde_json::Value;
+use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::path::path;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "firmware_snapshot_delete",
+        summary: "Forget a snapshot of firmware versions",
+        description: "The snapshot's images stay.",
+        params: &[Param::mandatory("name", ParamType::Line, "the snapshot")],
+        examples: &[r#"{"name": "october"}"#],
+        locks: |state, params| (firmware_snapshot_create::JOB.declaration.locks)(state, params),
+        state_check: |state, _, params| references::snapshot(state, params, "name").map(drop),
+        ..options::MODIFY
+    },
+    run: |run| Box::pin(firmware_snapshot_delete(run)),
+};
+
+async fn firmware_snapshot_delete(run: Run) -> Result<Value, JobError> {
+    references::snapshot(&run.state(), run.params(), "name")?;
+    run.remove(&path(&["firmware", "snapshots", params::text(run.params(), "name")]))
+        .and(Ok(Value::Null))
+}

@@ -1,0 +1,210 @@
+//! `firmware_update`: plans an update of many machines, or does such a plan.
+
+use super::options::{self, CALL, TAG, TARGETS, WEEK_S};
+use super::references::{self, PLAN_KEY};
+use super::{plan, plan_rows, preconditions, rollout};
+use crate::batch;
+use crate::devices::act::device_handle::{Delivery, DeviceHandle, RESTORING};
+use crate::devices::params::{self, DEVICES_OR_ALL};
+use crate::devices::rights::{self, Rights};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::State;
+use tiebeam_core::act::{DAY_US, DeviceScope};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
+use tiebeam_core::lock::Lock;
+use tiebeam_devices::act::DeviceRequest;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::firmware::image::images;
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::{Outcome, RpcError};
+
+/// The parameters that go with `plan`; all others make a plan.
+const OF_DOING: [&str; 7] =
+    ["batch", "beside", "limit_s", "plan", "stop_after_failures", "tell", "when"];
+/// The parameters that no permit covers.
+const OF_ADMINISTRATORS: [&str; 4] = ["any_device", "beside", "tell", "unhealthy"];
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "firmware_update",
+        summary: "Plan a firmware update, or do a plan",
+        description: "With `devices` or `snapshot` the job only plans: `{plan, summary, counts, \
+                      rows, next}`. With `plan` it does exactly that, each machine as a job of \
+                      its own, and returns `{plan, summary, counts, rows, held}`.",
+        params: &options::with_handed_down::<20>(&[
+            DEVICES_OR_ALL,
+            Param::optional("snapshot", ParamType::Line, "plan the way back to this snapshot"),
+            Param::optional("plan", ParamType::JobId, "do the plan that this job has made"),
+            TARGETS,
+            Param::optional("to", ParamType::Line, "newest, oldest, a version or an image; newest"),
+            TAG,
+            Param { about: "machines at once: a number or \"10%\"; 1", ..batch::BATCH },
+            Param {
+                about: "begin no more after so many machines have failed; 1",
+                ..batch::STOP_AFTER_FAILURES
+            },
+            Param::optional("tell", ParamType::Line, "a program that acts, to run at the end"),
+            Param::optional("unseen", ParamType::Bool, "plan and do in one call; false"),
+            Param::optional("beside", ParamType::Bool, "do not wait for other updates; false"),
+        ]),
+        examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
+        locks: |_, params| {
+            let takes_turn = does(params) && !params::flag(params, "beside");
+            Vec::from_iter(takes_turn.then(|| Lock::write("firmware/update")))
+        },
+        precheck,
+        state_check,
+        scope: Some(scope),
+        previews: true,
+        deadline_s: Some(WEEK_S),
+        ..options::ACT
+    },
+    run: |run| Box::pin(firmware_update(run)),
+};
+
+fn does(params: &Params) -> bool {
+    params.contains_key("plan") || params::flag(params, "unseen")
+}
+
+fn precheck(params: &Params) -> Result<(), RpcError> {
+    let has = |name: &str| params.contains_key(name);
+    if !["devices", "snapshot", "plan"].into_iter().any(has) {
+        return Err(RpcError::invalid("devices", "give `devices`, `snapshot` or `plan`"));
+    }
+    for name in params.keys() {
+        let why = match OF_DOING.contains(&name.as_str()) {
+            false if has("plan") => "a plan is done as it was made; give this when you plan",
+            false if has("snapshot") && ["to", "tag"].contains(&name.as_str()) => {
+                "the snapshot says that"
+            }
+            true if !does(params) => "this call only plans; give this with `plan`",
+            _ => continue,
+        };
+        return Err(RpcError::invalid(name, why));
+    }
+    batch::check(params).and(options::check(params))
+}
+
+fn state_check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
+    let registry = rights::visible(state, caller);
+    if !params.contains_key("plan") && params::devices(&registry, params)?.is_empty() {
+        return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
+    }
+    if params::flag(params, "any_device")
+        && !images(&state.config).contains_key(params::text(params, "to"))
+    {
+        return Err(RpcError::invalid("any_device", "name an image in `to`"));
+    }
+    params.get("snapshot").map(|_| references::snapshot(state, params, "snapshot")).transpose()?;
+    params.get("tell").map(|_| registry.task("tell", params::text(params, "tell"))).transpose()?;
+    preconditions::required(&registry, params).map(drop)
+}
+
+fn is_for_permits(params: &Params) -> bool {
+    OF_ADMINISTRATORS.iter().all(|name| params.get(*name).is_none_or(|value| value == false))
+}
+
+/// State lacks the devices of a plan, and planning uses no permit up. So the job checks again.
+fn scope(state: &State, caller: Principal<'_>, params: &Params) -> DeviceScope {
+    let registry = Registry::of(&state.config);
+    let rights = Rights::of(state, caller, &registry);
+    let is_covered =
+        is_for_permits(params) && params::devices(&rights.narrow(registry), params).is_ok();
+    let permits =
+        if is_covered { rights.covering((JOB.declaration.name, ""), &[]) } else { Vec::new() };
+    DeviceScope { permits, ..DeviceScope::default() }
+}
+
+async fn firmware_update(run: Run) -> Result<Value, JobError> {
+    if !does(run.params()) || run.is_preview() {
+        return match run.text("plan") {
+            Some(id) => Ok(plan_rows::output(&plan_rows::unfold(&earlier(&run, id).await?.0))),
+            None => plan::make(&run).await,
+        };
+    }
+    // `tell` is sent once, so no later run may come to another end.
+    let ended = async {
+        Ok(match carry_out(&run).await {
+            Ok(output) => {
+                (Outcome::Ok, output["summary"].as_str().unwrap_or_default().to_owned(), output)
+            }
+            Err(error) => (error.outcome(), error.to_string(), json!(error.output())),
+        })
+    };
+    let (registry, nobody) = (Registry::of(&run.state().config), Device::default());
+    let master = DeviceHandle::new(&run, &registry, &CALL, &nobody);
+    let (outcome, text, output) = master.memoize("ended", ended).await?;
+    if let Some(name) = run.text("tell") {
+        let words = [
+            ("job", run.job_id()),
+            ("outcome", outcome.name().to_owned()),
+            ("summary", text.clone()),
+        ];
+        let words = words.map(|(key, word)| (key.to_owned(), word)).into();
+        let step = DeviceRequest::Program { program: registry.task("tell", name)?, words };
+        let answer =
+            master.send("tell", (step, RESTORING), async { Ok(run.world().master().0) }).await?;
+        if answer.sent != Delivery::All {
+            run.warn(format!("tell: {}", answer.said));
+        }
+    }
+    if outcome == Outcome::Ok {
+        Ok(output)
+    } else {
+        Err(JobError::Partly { outcome, text, output })
+    }
+}
+
+async fn carry_out(run: &Run) -> Result<Value, JobError> {
+    let planned = async {
+        rollout::wait_for_orphans(run).await?;
+        let (mut plan, mut params) = match run.text("plan") {
+            Some(id) => earlier(run, id).await?,
+            None => (plan::make(run).await?, Params::new()),
+        };
+        params.extend(run.params().clone());
+        let all = plan_rows::unfold(&plan);
+        let ready = all.iter().filter(|(_, rows)| rows.iter().any(plan_rows::PlanRow::is_ready));
+        let permits = rollout::permits(run, &Vec::from_iter(ready.map(|(name, _)| name)));
+        if permits.is_some_and(|permits| permits.is_empty() || !is_for_permits(&params)) {
+            return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));
+        }
+        let older = params.contains_key("snapshot").then(|| json!({"older": true}));
+        plan["params"] = json!(options::hand_down(&params, older.unwrap_or_default()));
+        Ok(plan)
+    };
+    rollout::run(run, &run.memoize(PLAN_KEY, planned).await?).await
+}
+
+/// The plan of an earlier job as it holds now, and that job's parameters.
+async fn earlier(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
+    let state = run.state();
+    let record = references::plan(run, id).filter(|plan| run.viewer().sees(&plan.user, &plan.job));
+    let record = record.ok_or_else(|| JobError::Failed(format!("there is no plan {id}")))?;
+    let called = run.world().own_job().and_then(|job| job.record.stages.submitted);
+    let age_us = called.zip(record.stages.finished).map(|(called, made)| called.0 - made.0);
+    if age_us > Some(DAY_US.cast_signed()) {
+        return Err(JobError::Conflict(format!(
+            "the plan {id} is more than a day old; plan again"
+        )));
+    }
+    let mut plan = json!(record.result.result_output);
+    let mut all = plan_rows::unfold(&plan);
+    for name in all.values().flatten().filter(|row| row.is_ready()).flat_map(|row| &row.image) {
+        let stored = state.config.at(&["firmware", "images", name]);
+        if stored.is_none_or(|image| image.revision() > record.scheduling.base_revision) {
+            return Err(JobError::Conflict(format!("{name} has changed or is gone; plan again")));
+        }
+    }
+    let before = all.clone();
+    plan::check_files(run, &images(&state.config), &mut all).await?;
+    if let Some((row, _)) =
+        all.values().flatten().zip(before.values().flatten()).find(|(a, b)| a != b)
+    {
+        let (text, output) = (row.why.clone().unwrap_or_default(), plan_rows::output(&all));
+        return Err(JobError::Partly { outcome: Outcome::Declined, text, output });
+    }
+    plan["plan"] = json!(id);
+    Ok((plan, (*record.parameters).clone()))
+}

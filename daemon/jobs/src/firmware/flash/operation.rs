@@ -1,0 +1,233 @@
+//! What the steps of one update share: how far it has come, its limit, and its looks.
+
+use super::super::inventory::{self, FirmwareStatus};
+use super::super::options::limit_s;
+use super::super::wait::PollTimer;
+use super::preflight::Preflight;
+use crate::JobError;
+use crate::devices::act::device_handle::{DeviceHandle, RequestResult};
+use crate::devices::act::{members, preconditions};
+use crate::world::{ChildJob, ChildOptions};
+use serde_json::json;
+use tiebeam_devices::act::UpdateResponse;
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::firmware::image::{Component, Image};
+use tiebeam_devices::firmware::inventory::Depth;
+use tiebeam_devices::firmware::write_outcome::{DARK_POLLS, LAG_POLLS, RunningVersion};
+use tiebeam_devices::probe_protocol::SurveyKind;
+
+/// The key of the BMC's new pin.
+const REPIN_KEY: &str = "repin";
+/// Looks between two logins to a BMC that denies them after its own update.
+const DENIAL_PAUSE_POLLS: u64 = 2;
+
+/// One update. Every run of the job comes to the same fields, from what is recorded.
+pub struct Operation<'a> {
+    /// The device.
+    pub machine: &'a DeviceHandle<'a>,
+    /// What is written.
+    pub image: &'a Image,
+    /// The first look.
+    pub before: Preflight,
+    /// The task that the BMC named in its answer, which is certainly ours.
+    pub task: Option<String>,
+    /// One line for each attempt that wrote nothing.
+    pub attempts: Vec<String>,
+    /// Whether the BMC may have the image.
+    pub may_write: bool,
+    /// Whether the image waits in the BMC for a restart.
+    pub is_staged: bool,
+    /// Whether the job has seen the machine go down.
+    pub was_down: bool,
+    /// Whether the job has asked for a shutdown, and not for power since.
+    pub may_be_off: bool,
+    /// Whether a request for a restart is out, and the machine has not obeyed yet.
+    pub may_go_down: bool,
+    /// The boot id that has to go.
+    pub old_boot: Option<String>,
+    ends_s: u64,
+}
+
+/// What the BMC answered to a request.
+pub fn receipt(answer: &RequestResult) -> UpdateResponse {
+    serde_json::from_str(&answer.output).unwrap_or_else(|_| UpdateResponse {
+        said: answer.said.clone(),
+        ..UpdateResponse::default()
+    })
+}
+
+impl<'a> Operation<'a> {
+    /// An update that must be over at this second of cluster time.
+    pub fn new(
+        machine: &'a DeviceHandle<'a>,
+        image: &'a Image,
+        before: Preflight,
+        ends_s: u64,
+    ) -> Self {
+        let (may_write, is_staged, was_down) = (false, false, false);
+        Operation {
+            machine,
+            image,
+            before,
+            task: None,
+            attempts: Vec::new(),
+            may_write,
+            is_staged,
+            was_down,
+            may_be_off: false,
+            may_go_down: false,
+            old_boot: None,
+            ends_s,
+        }
+    }
+
+    /// A wait that begins now.
+    pub fn wait(&self) -> PollTimer<'a> {
+        PollTimer::new(self.machine)
+    }
+
+    /// Pauses in a state, unless the limit is over.
+    pub async fn pause(
+        &self,
+        wait: PollTimer<'_>,
+        percent: u8,
+        state: &str,
+    ) -> Result<(), JobError> {
+        if self.machine.now_s() >= self.ends_s {
+            return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
+        }
+        // A master that dies takes the cluster time since its last entry along.
+        let (run, now_s) = (self.machine.run, self.machine.now_s());
+        if now_s > run.world().latest_state().clock_us / 1_000_000 + limit_s(run.params()) / 16 {
+            self.machine.mark(&format!("alive-{now_s}")).await?;
+        }
+        wait.pause(
+            percent,
+            &format!("{} {}: {state}", self.machine.name(), self.before.item.target),
+        )
+        .await
+    }
+
+    /// What a look shows of the target.
+    pub fn runs(&self, seen: &FirmwareStatus) -> Option<RunningVersion> {
+        RunningVersion::of(
+            self.image,
+            &self.before.item.target,
+            &self.before.seen.firmware,
+            &seen.firmware,
+        )
+    }
+
+    /// The member that is to send a request, once the rules allow that.
+    pub async fn actor(&self, takes_down: bool) -> Result<u32, JobError> {
+        members::step_down(self.machine).await?;
+        if takes_down {
+            members::take_turn(self.machine).await?;
+        }
+        let actor = self.machine.sending_member().await?;
+        self.machine
+            .ensure_not_stopped()
+            .and(preconditions::check_hold(self.machine))
+            .and(Ok(actor))
+    }
+
+    /// The BMC's new pin, if the job has taken one.
+    pub fn new_pin(&self) -> Option<String> {
+        Some(self.machine.run.world().recorded(REPIN_KEY)?.as_str()?.to_owned())
+    }
+
+    fn bmc_may_restart(&self) -> bool {
+        self.image.component == Component::Bmc && self.may_write
+    }
+
+    /// Whether the image is to be applied at once.
+    pub fn is_at_once(&self) -> bool {
+        self.machine.run.text("when") == Some("now")
+    }
+
+    fn with_pin(&self, pin: Option<String>) -> Device {
+        let mut device = self.machine.device.clone();
+        device.target.pins.bmc = pin;
+        if let Some(bmc) = device.target.bmc.as_mut().filter(|_| self.bmc_may_restart()) {
+            bmc.denial_pause_ms = Some(DENIAL_PAUSE_POLLS * device.entry.poll_interval_ms());
+        }
+        device
+    }
+
+    /// The next look that the BMC answers.
+    pub async fn poll(&self) -> Result<FirmwareStatus, JobError> {
+        let (DeviceHandle { run, registry, call, device, .. }, wait) = (self.machine, self.wait());
+        let mut denied = None;
+        loop {
+            let pinned = self.with_pin(self.new_pin().or(device.target.pins.bmc.clone()));
+            let machine = DeviceHandle::new(run, registry, call, &pinned);
+            let mut miss = match inventory::one(&machine, Depth::Watch(self.task.clone())).await? {
+                Ok(seen) => return self.keep_pin().await.and(Ok(seen)),
+                Err(miss) => miss,
+            };
+            if miss.fault == CheckFailureKind::Changed && self.may_repin() {
+                let Some(next) = self.repin().await? else { continue };
+                miss = next;
+            }
+            // A BMC that starts denies right passwords for some minutes.
+            let is_starting = miss.is_denial()
+                && self.bmc_may_restart()
+                && !denied.get_or_insert(self.wait()).polls_elapsed(LAG_POLLS);
+            if inventory::is_lasting(&miss) && !is_starting || wait.polls_elapsed(DARK_POLLS) {
+                return Err(JobError::Indeterminate(format!("nothing can be read: {miss}")));
+            }
+            self.pause(wait, 70, &format!("its BMC is away ({miss})")).await?;
+        }
+    }
+
+    fn may_repin(&self) -> bool {
+        let entry = &self.machine.device.entry;
+        entry.repin.is_some()
+            && entry.is.uuid.as_ref().or(entry.is.serial.as_ref()).is_some()
+            && self.bmc_may_restart()
+            && self.new_pin().is_none()
+    }
+
+    /// Takes the BMC's new key if the same machine answers, or says why not.
+    async fn repin(&self) -> Result<Option<CheckFailure>, JobError> {
+        let (DeviceHandle { run, registry, call, device, .. }, mut unpinned) =
+            (self.machine, self.with_pin(None));
+        unpinned.target.ssh = None;
+        let found = DeviceHandle::new(run, registry, call, &unpinned)
+            .poll(SurveyKind::Trust, &[Check::Bmc])
+            .await?;
+        let noted = &device.entry.is;
+        let is_same = found
+            .systems
+            .iter()
+            .any(|one| (&one.is.uuid, &one.is.serial) == (&noted.uuid, &noted.serial));
+        let stranger = (!is_same).then(|| {
+            CheckFailureKind::Changed.because("another machine answers; see device_trust")
+        });
+        match found.misses().next().cloned().or(stranger) {
+            None => self
+                .machine
+                .memoize(REPIN_KEY, async { Ok(found.pins.bmc.clone()) })
+                .await
+                .and(Ok(None)),
+            miss => Ok(miss),
+        }
+    }
+
+    /// A job that fails writes nothing, so a part puts the new pin into the registry.
+    async fn keep_pin(&self) -> Result<(), JobError> {
+        let Some(pin) = self.new_pin() else { return Ok(()) };
+        let paid = self.machine.job()?.record.permit();
+        let params = json!({"device": self.machine.name(), "pin": pin});
+        let part = ChildJob::short(
+            "device_repin",
+            params,
+            &ChildOptions { paid, ..ChildOptions::default() },
+        );
+        let kept =
+            self.machine.memoize("repinned", self.machine.run.run_required_child(part)).await;
+        kept.map_err(|error| JobError::Indeterminate(format!("the new key is not pinned: {error}")))
+    }
+}

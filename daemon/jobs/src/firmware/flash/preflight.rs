@@ -1,0 +1,107 @@
+//! The look before anything is sent, and the rules that decline an image.
+
+use super::super::inventory::{self, FirmwareStatus};
+use super::super::wait::PollTimer;
+use super::super::{options, preconditions};
+use crate::JobError;
+use crate::devices::act::device_handle::DeviceHandle;
+use crate::devices::act::members;
+use crate::devices::act::preconditions::{self as acts, decline_if};
+use serde::{Deserialize, Serialize};
+use tiebeam_devices::firmware::image::{Image, Restart, images};
+use tiebeam_devices::firmware::inventory::{Depth, Item};
+use tiebeam_devices::firmware::selection::{Choice, SelectionOptions};
+use tiebeam_devices::firmware::write_outcome::LAG_POLLS;
+use tiebeam_devices::machine_status::MachineStatus;
+use tiebeam_devices::probe_protocol::SurveyKind;
+use tiebeam_devices::rung::Rung;
+
+/// The machine before the update. This is recorded, so the fields are a format.
+#[derive(Serialize, Deserialize)]
+pub struct Preflight {
+    /// What the BMC said.
+    pub seen: FirmwareStatus,
+    /// The target.
+    pub item: Item,
+    /// Login and boot id.
+    pub sight: MachineStatus,
+}
+
+/// A full look, for which a silent BMC gets some time.
+pub async fn first_poll(machine: &DeviceHandle<'_>) -> Result<FirmwareStatus, JobError> {
+    let mut silent = None;
+    loop {
+        let miss = match inventory::one(machine, Depth::Full).await? {
+            Ok(seen) => return Ok(seen),
+            Err(miss) => miss,
+        };
+        // The time counts from the first miss, so that one slow look does not use it up.
+        let wait = *silent.get_or_insert_with(|| PollTimer::new(machine));
+        if inventory::is_lasting(&miss) || wait.polls_elapsed(LAG_POLLS) {
+            return Err(JobError::Declined(miss.to_string()));
+        }
+        wait.pause(0, &format!("{}: {miss}", machine.name())).await?;
+    }
+}
+
+/// Looks, and declines unless the image runs already or may be written.
+pub async fn preflight(machine: &DeviceHandle<'_>, image: &Image) -> Result<Preflight, JobError> {
+    let run = machine.run;
+    let unheld = || "nobody holds it; run device_hold first, or use firmware_update".to_owned();
+    decline_if(machine.device.entry.held.is_none().then(unheld)).and(acts::check_hold(machine))?;
+    let seen = first_poll(machine).await?;
+    let item =
+        find(&seen, run.text("target").unwrap_or_default()).map_err(JobError::Declined)?.clone();
+    let before = Preflight { seen, item, sight: machine.status().await? };
+    let (request, runs) = (options::selection_options(run.params()), &before.item.version);
+    if image.is_run_by(runs) && !request.same {
+        return Ok(before);
+    }
+    if let Some(from) = run.text("from").filter(|from| from != runs) {
+        return Err(JobError::Conflict(format!("it runs {runs}, not {from}; plan again")));
+    }
+    let images = images(&run.state().config);
+    let choice = Choice { images: &images, system: &before.seen.system, item: &before.item };
+    let request = SelectionOptions { to: run.text("image").map(str::to_owned), ..request };
+    decline_if(
+        preconditions::of_bmc(&before.seen, run.params())
+            .or(choice.pick(&request).err())
+            .or(choice.refusal(image, &request)),
+    )?;
+    if image.restarts_host() {
+        check_restart(machine, image, &before).await?;
+    }
+    preconditions::check_required(machine).await.and(Ok(before))
+}
+
+fn find<'a>(seen: &'a FirmwareStatus, target: &str) -> Result<&'a Item, String> {
+    let named = Vec::from_iter(
+        seen.firmware.items.iter().filter(|item| item.is_named_by(&[target.to_owned()])),
+    );
+    match (seen.firmware.item(target), &named[..]) {
+        (Some(item), _) | (None, &[item]) => Ok(item),
+        (None, []) => Err(seen.firmware.obstacle.clone().unwrap_or(seen.no_such_target())),
+        (None, [first, ..]) => {
+            Err(format!("several targets have that name; give one, such as {}", first.target))
+        }
+    }
+}
+
+/// An image must not be written if its restart is certain to be declined.
+async fn check_restart(
+    machine: &DeviceHandle<'_>,
+    image: &Image,
+    before: &Preflight,
+) -> Result<(), JobError> {
+    if image.restart() == Restart::Outlet {
+        decline_if(Rung::Outlet.step(machine.registry, machine.device, &before.sight).err())?;
+    } else if before.seen.system.system.is_none() {
+        return decline_if(Some(
+            "it has no system to restart; set the image's `restart`".to_owned(),
+        ));
+    }
+    members::check_named(machine, &machine.poll(SurveyKind::Machine, &[]).await?)?;
+    machine.wait_briefly_until(|| members::check_majority(machine, &[]).is_ok()).await;
+    members::check_majority(machine, &[])?;
+    decline_if(acts::in_use(machine).await?.map(|why| format!("{why}; see `busy`")))
+}

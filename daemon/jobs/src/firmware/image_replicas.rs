@@ -1,0 +1,56 @@
+//! Which members have an image's file, and which of them serve BMCs.
+
+use crate::{JobError, Run};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use tiebeam_devices::firmware::image::ImageFile;
+use tiebeam_devices::firmware::image_requests::ImageRequest;
+
+/// The refusal of a cluster from which no BMC can fetch.
+pub const NO_LISTENER: &str = "no member that is online has the setting images.listen";
+/// Rounds of half a second for which members are waited for: a new master has heard nobody yet.
+const ROUNDS: u32 = 10;
+
+/// A member's answer to an errand.
+pub async fn request<T: DeserializeOwned>(
+    run: &Run,
+    node: u32,
+    request: ImageRequest,
+) -> Result<T, String> {
+    serde_json::from_value(run.world().image_request(node, request).await?)
+        .map_err(|error| error.to_string())
+}
+
+/// The members that are online.
+pub fn online(run: &Run) -> Vec<u32> {
+    let state = run.world().latest_state();
+    state.members.keys().copied().filter(|node| run.world().node_state(*node) == "online").collect()
+}
+
+/// The members that have the file whole and serve BMCs. Members that lack the file fetch it first.
+/// The inner error says that there are too few copies.
+pub async fn servers(run: &Run, file: &ImageFile) -> Result<Result<Vec<u32>, String>, JobError> {
+    let (state, mut round) = (run.world().latest_state(), 0);
+    let needed = state.voters().count().min(2);
+    loop {
+        let nodes = online(run);
+        let keep = |node: &u32| request::<bool>(run, *node, ImageRequest::Keep(file.clone()));
+        let answers = join_all(nodes.iter().map(keep)).await;
+        run.stop_reason().map_or(Ok(()), Err)?;
+        let copies = answers.iter().flatten().count();
+        let serving = nodes.iter().zip(&answers).filter(|(_, serves)| **serves == Ok(true));
+        let serving = Vec::from_iter(serving.map(|(node, _)| *node));
+        round += 1;
+        if copies >= needed && !serving.is_empty()
+            || nodes.len() == state.members.len()
+            || round == ROUNDS
+        {
+            return Ok(match copies {
+                0 => Err(format!("the file {} is gone; run firmware_image_load again", file.name)),
+                _ if copies < needed => Err(format!("only one member has the file {}", file.name)),
+                _ => Ok(serving),
+            });
+        }
+        run.world().sleep(500).await;
+    }
+}

@@ -1,0 +1,38 @@
+//! The jobs on firmware.
+//!
+//! `firmware_update` makes a `plan` from a `look` and the `rules`, and a `rollout` of it. Each
+//! machine is a `firmware_full_update`, which takes it out of `service` and starts a
+//! `firmware_flash` for each target. `flash` has the steps of that. Only `device_return` brings a
+//! machine back.
+//!
+//! As for acts, the keys of records, commands and parts are a format.
+
+mod blades;
+pub mod device_claim;
+pub mod device_repin;
+pub mod device_return;
+pub mod firmware_flash;
+pub mod firmware_full_update;
+pub mod firmware_image_delete;
+pub mod firmware_image_load;
+pub mod firmware_image_set;
+pub mod firmware_queue_clear;
+pub mod firmware_snapshot_create;
+pub mod firmware_snapshot_delete;
+pub mod firmware_status;
+pub mod firmware_update;
+mod flash;
+mod image_replicas;
+mod inventory;
+mod maintenance;
+mod options;
+mod plan;
+mod plan_rows;
+mod preconditions;
+mod references;
+mod rollout;
+mod selection;
+pub mod vcenter_remove;
+pub mod vcenter_set;
+pub mod vcenter_sync;
+mod wait;

@@ -1,0 +1,125 @@
+//! The parameters that an update hands down to its parts, and what the declarations share.
+
+use crate::devices::act::params::{ActParams, Verb};
+use crate::devices::params;
+use crate::error::within;
+use serde::Deserialize;
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::{State, level};
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::firmware::selection::SelectionOptions;
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::select::Selector;
+use tiebeam_proto::RpcError;
+
+/// Seconds for one image on one target: by default, and at most.
+pub const LIMIT_S: (u64, u64) = (5400, 14_400);
+/// Seconds for an update, and for one machine with its drain.
+pub const WEEK_S: u64 = 7 * 86_400;
+
+/// One device.
+pub const DEVICE: Param = Param::mandatory("device", ParamType::Line, "the device's name");
+/// Some targets.
+pub const TARGETS: Param =
+    Param::optional("targets", ParamType::Lines, "such as BIOS or NIC*; all");
+/// The tag of images.
+pub const TAG: Param = Param::optional("tag", ParamType::Line, "the tag of the images; default");
+
+/// What `firmware_flash` takes from its wholes.
+const HANDED_DOWN: [Param; 9] = [
+    Param::optional(
+        "no_way_back",
+        ParamType::Bool,
+        "also without an image of what runs now; false",
+    ),
+    Param::optional("older", ParamType::Bool, "also if the image is older, or has no order; false"),
+    Param::optional("same", ParamType::Bool, "also if the image runs already; false"),
+    Param::optional(
+        "any_device",
+        ParamType::Bool,
+        "also if the named image is for other models; false",
+    ),
+    Param::optional("unhealthy", ParamType::Bool, "also if the health is critical; false"),
+    crate::devices::act::params::BUSY,
+    Param::optional("require", ParamType::Lines, "checks of device_status that must be well"),
+    Param::optional("limit_s", ParamType::Int, "seconds for one image on one target; 5400"),
+    Param::optional(
+        "when",
+        ParamType::Line,
+        "when the BMC applies the image: restart or now; restart",
+    ),
+];
+
+/// A job's own parameters, followed by those that are handed down.
+pub const fn with_handed_down<const ALL: usize>(own: &[Param]) -> [Param; ALL] {
+    let mut all = [DEVICE; ALL];
+    let (first, rest) = all.split_at_mut(own.len());
+    first.copy_from_slice(own);
+    rest.copy_from_slice(&HANDED_DOWN);
+    all
+}
+
+/// A job that changes the configuration.
+pub const MODIFY: Declaration =
+    Declaration { group: "firmware", since_level: level::FIRMWARE, ..Declaration::MODIFY };
+/// A job that looks or acts.
+pub const ACT: Declaration = Declaration {
+    group: "firmware",
+    since_level: level::FIRMWARE,
+    is_patient: true,
+    ..Declaration::ACT
+};
+
+/// For the rules of acts every job here is a restart, so no member acts on its own machine.
+pub static CALL: ActParams = ActParams {
+    job: "firmware_flash",
+    word: String::new(),
+    verb: Verb::Restart(None),
+    is_forced: false,
+};
+
+/// The parameters that go to a part, with the part's own.
+pub fn hand_down(params: &Params, own: serde_json::Value) -> Params {
+    let mut params = params.clone();
+    params.retain(|name, _| HANDED_DOWN.iter().any(|param| param.name == name));
+    params.extend(own.as_object().cloned().unwrap_or_default());
+    params
+}
+
+/// Checks the parameters that are handed down.
+pub fn check(params: &Params) -> Result<(), RpcError> {
+    if !["", "restart", "now"].contains(&params::text(params, "when")) {
+        return Err(RpcError::invalid("when", "give restart or now"));
+    }
+    within(params, "limit_s", 1..=LIMIT_S.1.cast_signed())
+}
+
+/// What the parameters say of the choice of images.
+pub fn selection_options(params: &Params) -> SelectionOptions {
+    SelectionOptions::deserialize(params).unwrap_or_default()
+}
+
+/// The device that `device` names, and a registry that has at least that one.
+pub fn device(state: &State, params: &Params) -> Result<(Registry, Device), RpcError> {
+    let name = params::text(params, "device");
+    let registry = Registry::for_one(&state.config, name);
+    let own = Selector::new(&registry.devices).own_name(name).unwrap_or(name);
+    let device = registry.device(own).map_err(|error| error.field("device"))?;
+    Ok((registry, device))
+}
+
+/// The locks of a job that takes `device` and its `neighbours` out of service, or brings it back.
+/// Blades take turns by a lock `on_bmc`, which tells no permit's holder the names of other blades.
+pub fn service_locks(state: &State, params: &Params, on_bmc: fn(String) -> Lock) -> Vec<Lock> {
+    let (own, bmc) =
+        device(state, params).ok().map(|(_, one)| (one.target.name, one.target.bmc)).unzip();
+    let names = own.into_iter().chain(params::texts(params, "neighbours"));
+    let bmc = bmc.flatten().map(|bmc| on_bmc(format!("firmware/bmcs/{}", bmc.address)));
+    names.map(|name| Lock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
+}
+
+/// Seconds for one image on one target.
+pub fn limit_s(params: &Params) -> u64 {
+    params.get("limit_s").and_then(|seconds| seconds.as_u64()).unwrap_or(LIMIT_S.0)
+}

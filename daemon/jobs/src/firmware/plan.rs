@@ -1,0 +1,260 @@
+//! A plan: one row for each target of each device, by one look.
+
+use super::inventory::{self, FirmwareStatus};
+use super::options::{self, WEEK_S};
+use super::plan_rows::{self, ANY_TARGET, PlanRow, PlanRows};
+use super::{image_replicas, preconditions, references};
+use crate::devices::{params, rights, survey};
+use crate::{JobError, Run};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::firmware::image::{Component, Image, Images, images};
+use tiebeam_devices::firmware::selection::{Choice, SelectionOptions};
+use tiebeam_devices::hostlist::fold;
+use tiebeam_devices::probe_protocol::{Survey, SurveyKind};
+use tiebeam_devices::registry::Registry;
+
+/// A rough guess at the seconds for one image, with its restart.
+const GUESS_S: u64 = 1080;
+/// A BMC whose clock is further off may refuse the signature of a new image.
+const CLOCK_S: u64 = 300;
+
+/// The versions of a snapshot by device and target.
+type Remembered = BTreeMap<String, BTreeMap<String, Value>>;
+
+/// Looks at the devices and returns the plan's output.
+pub async fn make(run: &Run) -> Result<Value, JobError> {
+    let (state, params) = (run.state(), run.params());
+    let (registry, images) = (rights::visible(&state, run.principal()), images(&state.config));
+    let remembered = run.param("snapshot").map(|_| remembered(run)).transpose()?;
+    let mut devices = params::devices(&registry, params)?;
+    if let (Some(known), None) = (&remembered, run.param("devices")) {
+        devices.retain(|device| known.contains_key(&device.target.name));
+    }
+    let seen = inventory::all(run, &registry, &devices).await?;
+    let unmet = preconditions::unmet(run, &registry, &devices).await?;
+    let (mut all, mut shared) = (PlanRows::new(), BTreeSet::new());
+    // The first blade gets the rows that blades share. A member would come last with them.
+    let mut in_turn = Vec::from_iter(devices.iter().zip(&seen));
+    in_turn.sort_by_key(|(device, _)| device.entry.node.is_some());
+    for (Device { target, .. }, seen) in in_turn {
+        let name = &target.name;
+        let known = remembered.as_ref().map(|all| all.get(name).ok_or("the snapshot lacks it"));
+        let planned = || of_device(run, &images, seen.as_ref()?, known.transpose()?);
+        let mut rows = planned().unwrap_or_else(|why| vec![declined(ANY_TARGET, &why)]);
+        let of_bmc = seen.as_ref().ok().and_then(|seen| preconditions::of_bmc(seen, params));
+        if let Some(why) = preconditions::of_hold(&state, name, run.caller())
+            .or(of_bmc)
+            .or(unmet.get(name).cloned())
+        {
+            rows.iter_mut()
+                .filter(|row| row.is_ready())
+                .for_each(|row| row.end("declined", Some(&why)));
+        }
+        let bmc = target.bmc.as_ref().map(|bmc| &bmc.address);
+        rows.retain(|row| {
+            !(row.shared && row.is_ready()) || shared.insert((bmc, row.target.clone()))
+        });
+        all.insert(name.clone(), rows);
+    }
+    check_files(run, &images, &mut all).await?;
+    warn(run, &devices, &seen, &all);
+    warn_of_scheduled(run, &images, &devices, &seen, &all);
+    Box::pin(warn_of_users(run, &registry, (&devices, &images), &all)).await;
+    plan_rows::bounded(output(run, &all))
+}
+
+fn remembered(run: &Run) -> Result<Remembered, JobError> {
+    let mut known = Remembered::new();
+    for row in references::rows_of(&references::snapshot(&run.state(), run.params(), "snapshot")?) {
+        for device in plan_rows::devices_of(row) {
+            let target = row["target"].as_str().unwrap_or_default().to_owned();
+            known.entry(device).or_default().insert(target, row["version"].clone());
+        }
+    }
+    Ok(known)
+}
+
+fn declined(target: &str, why: &str) -> PlanRow {
+    let mut row = PlanRow { target: target.to_owned(), ..PlanRow::default() };
+    row.end("declined", Some(why));
+    row
+}
+
+fn of_device(
+    run: &Run,
+    images: &Images,
+    seen: &FirmwareStatus,
+    known: Option<&BTreeMap<String, Value>>,
+) -> Result<Vec<PlanRow>, String> {
+    let (request, mut rows) = (options::selection_options(run.params()), Vec::new());
+    for item in seen.items(run.params())? {
+        let choice = Choice { images, system: &seen.system, item };
+        let mut row = PlanRow {
+            target: item.target.clone(),
+            from: Some(item.version.clone()),
+            shared: item.is_shared,
+            upload: seen.firmware.needs_upload,
+            ..PlanRow::default()
+        };
+        match known.map(|known| known.get(&item.target).and_then(Value::as_str)) {
+            None => choose(&mut row, choice, &request),
+            Some(None) => continue,
+            Some(Some(version)) if version == item.version && !request.same => {
+                row.end("already", None)
+            }
+            Some(Some(version)) => match choice.image_of(version) {
+                Some((name, _)) => choose(
+                    &mut row,
+                    choice,
+                    &SelectionOptions { to: Some(name.clone()), older: true, ..request.clone() },
+                ),
+                None => row.end("no_image", Some(&format!("no image of {version} is stored"))),
+            },
+        }
+        rows.push(row);
+    }
+    let gone = known.into_iter().flatten().filter(|(target, _)| {
+        run.param("targets").is_none() && seen.firmware.item(target).is_none()
+    });
+    rows.extend(gone.map(|(target, _)| declined(target, "the BMC lists this target no more")));
+    Ok(rows)
+}
+
+fn choose(row: &mut PlanRow, choice: Choice<'_>, request: &SelectionOptions) {
+    let ((name, image), note) = match choice.pick(request) {
+        Ok(picked) => picked,
+        Err(why) => return row.end("no_image", Some(&why)),
+    };
+    (row.component, row.image, row.to) =
+        (image.component, Some(name.clone()), Some(image.version.clone()));
+    match choice.refusal(image, request) {
+        _ if image.is_run_by(&choice.item.version) && !request.same => {
+            row.end("already", note.as_deref())
+        }
+        Some(why) => row.end("declined", Some(&why)),
+        None => row.end("ready", note.or(choice.way_back_note(image)).as_deref()),
+    }
+}
+
+/// Declines the rows whose file is gone, and the whole job if a BMC has nobody to fetch from.
+pub async fn check_files(run: &Run, images: &Images, all: &mut PlanRows) -> Result<(), JobError> {
+    for (name, image) in images {
+        let rows = all
+            .values_mut()
+            .flatten()
+            .filter(|row| row.is_ready() && row.image.as_ref() == Some(name));
+        let rows = Vec::from_iter(rows);
+        if rows.is_empty() {
+            continue;
+        }
+        match image_replicas::servers(run, &image.file).await? {
+            Ok(servers) if servers.is_empty() && rows.iter().any(|row| !row.upload) => {
+                return Err(JobError::Declined(image_replicas::NO_LISTENER.to_owned()));
+            }
+            Ok(_) => {}
+            Err(why) => rows.into_iter().for_each(|row| row.end("declined", Some(&why))),
+        }
+    }
+    Ok(())
+}
+
+fn warn(run: &Run, devices: &[Device], seen: &[Result<FirmwareStatus, String>], all: &PlanRows) {
+    let (mut clocks, mut keys) = (Vec::new(), Vec::new());
+    for (Device { entry, target }, seen) in devices.iter().zip(seen) {
+        if seen.as_ref().is_ok_and(|seen| seen.firmware.clock_ahead_s.unsigned_abs() > CLOCK_S) {
+            clocks.push(target.name.as_str());
+        }
+        let updates_bmc = |row: &PlanRow| row.is_ready() && row.component == Component::Bmc;
+        if entry.repin.is_none() && all[&target.name].iter().any(updates_bmc) {
+            keys.push(target.name.as_str());
+        }
+    }
+    let new_key = "a BMC that makes a new key in its update needs `repin: after_update`";
+    for (names, text) in [(clocks, "the BMC's clock is more than 5 minutes off"), (keys, new_key)] {
+        if !names.is_empty() {
+            run.warn(format!("{:.300}: {text}", fold(names)));
+        }
+    }
+}
+
+/// Names the images that say nothing of a restart, although their BMC needs one.
+fn warn_of_scheduled(
+    run: &Run,
+    images: &Images,
+    devices: &[Device],
+    seen: &[Result<FirmwareStatus, String>],
+    all: &PlanRows,
+) {
+    let mut names = BTreeSet::new();
+    for (device, seen) in devices.iter().zip(seen) {
+        let Ok(seen) = seen else { continue };
+        let rows = all[&device.target.name].iter().filter(|row| row.is_ready());
+        for (name, image) in rows.filter_map(|row| images.get_key_value(row.image.as_ref()?)) {
+            if !image.restarts_host() && seen.firmware.schedules.contains(&image.component) {
+                names.insert(name);
+            }
+        }
+    }
+    for name in names {
+        run.warn(format!(
+            "{name}: the BMC schedules such an image for a restart; give the image `restart: host`"
+        ));
+    }
+}
+
+/// Only a warning, because a plan for the night is made by day.
+async fn warn_of_users(
+    run: &Run,
+    registry: &Registry,
+    (devices, images): (&[Device], &Images),
+    all: &PlanRows,
+) {
+    let restarts = |row: &PlanRow| {
+        let image = row.image.as_ref().and_then(|name| images.get(name));
+        row.is_ready() && image.is_some_and(Image::restarts_host)
+    };
+    let is_at_stake = |Device { target, .. }: &&Device| {
+        !run.flag("busy", false) && target.ssh.is_some() && all[&target.name].iter().any(restarts)
+    };
+    let devices = Vec::from_iter(devices.iter().filter(is_at_stake).cloned());
+    let base = Survey { timeout_s: SurveyKind::Checks.seconds(), ..Survey::default() };
+    let found = survey::devices(run, registry, &devices, &base, &|_| vec![Check::Users]).await;
+    let used = found.iter().filter(|(_, seen)| seen.value(&Check::Users).as_u64() > Some(0));
+    let names = Vec::from_iter(used.map(|(name, _)| name.as_str()));
+    if !names.is_empty() {
+        let text = "users are logged in, which declines a restart unless the plan has `busy`";
+        run.warn(format!("{:.300}: {text}", fold(names)));
+    }
+}
+
+fn output(run: &Run, all: &PlanRows) -> Value {
+    let (mut output, id) = (plan_rows::output(all), run.job_id());
+    let count = |is_so: fn(&PlanRow) -> bool| {
+        all.values().flatten().filter(|row| is_so(row)).count() as u64
+    };
+    let mut summary = vec![output["summary"].as_str().unwrap_or_default().to_owned()];
+    if let lacking @ 1.. =
+        count(|row| row.why.as_ref().is_some_and(|why| why.contains("`no_way_back")))
+    {
+        summary.push(format!("{lacking} need `no_way_back: true`"));
+    }
+    let seconds = count(PlanRow::is_ready) * GUESS_S;
+    summary.extend(
+        (seconds > 0)
+            .then(|| format!("one machine at a time takes roughly {} h", seconds.div_ceil(3600))),
+    );
+    summary.extend(
+        (seconds > WEEK_S).then(|| format!("7 days need `batch: {}`", seconds.div_ceil(WEEK_S))),
+    );
+    output["summary"] = json!(summary.join("; "));
+    output["next"] = json!(match seconds {
+        0 => "nothing is ready".to_owned(),
+        _ => format!("tiebeam exec firmware_update plan: {id}"),
+    });
+    output["plan"] = json!(id);
+    run.param("snapshot").into_iter().for_each(|name| output["snapshot"] = name.clone());
+    output
+}

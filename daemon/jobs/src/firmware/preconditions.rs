@@ -1,0 +1,95 @@
+//! What declines a whole machine, alike in the plan and before each image.
+
+use super::inventory::FirmwareStatus;
+use crate::devices::act::device_handle::DeviceHandle;
+use crate::devices::{params, survey};
+use crate::{JobError, Run};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_core::State;
+use tiebeam_core::declaration::Params;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::firmware::write_outcome::DARK_POLLS;
+use tiebeam_devices::hold::Hold;
+use tiebeam_devices::probe_protocol::{Survey, SurveyKind};
+use tiebeam_devices::registry::Registry;
+use tiebeam_devices::table::Query;
+use tiebeam_proto::{Outcome, RpcError};
+
+/// Why a BMC gets no image now.
+pub fn of_bmc(seen: &FirmwareStatus, params: &Params) -> Option<String> {
+    seen.firmware.obstacle.clone().or(seen.firmware.blocking_task()).or(of_health(seen, params))
+}
+
+/// Why a machine is too ill for an image or a restart.
+pub fn of_health(seen: &FirmwareStatus, params: &Params) -> Option<String> {
+    let defect = seen.firmware.defect.as_ref().filter(|_| !params::flag(params, "unhealthy"));
+    defect.map(|what| format!("{what}; `unhealthy: true` passes that"))
+}
+
+/// Why a user's update does not get a device. The hold of a job that has ended is taken over.
+pub fn of_hold(state: &State, device: &str, user: &str) -> Option<String> {
+    let hold = Hold::on(&state.config, device)?;
+    let is_live =
+        hold.job.as_ref().and_then(|job| state.live_job(job)).is_some_and(|job| !job.has_ended());
+    let other = hold.personal().filter(|person| person.by != user).or(is_live.then_some(&hold))?;
+    Some(format!("{device} is {other}"))
+}
+
+/// Whether a flash on a device has just ended unknown. No look shows a write without a task, or a
+/// shutdown that has begun. The time is one look shorter than the wait for rest, which outlasts it.
+pub fn may_go_on(machine: &DeviceHandle<'_>, device: &str) -> bool {
+    let world = machine.run.world();
+    let lasts_us = u64::from(DARK_POLLS - 1) * machine.device.entry.poll_interval_ms() * 1000;
+    world.latest_state().acts_on(device).last().is_some_and(|act| {
+        act.aim.verb == "firmware"
+            && act.outcome == Outcome::Indeterminate
+            && world.clock_us() < act.ended_us + lasts_us
+    })
+}
+
+/// Why a BMC that may still write gets no further machine's images. No other blade is named.
+pub fn of_unknown(machine: &DeviceHandle<'_>) -> Option<String> {
+    let state = machine.run.world().latest_state();
+    let own = machine.device.target.bmc.as_ref().map(|bmc| &bmc.address);
+    let is_behind_own = |name: &str| {
+        let device = Registry::for_one(&state.config, name).device(name);
+        device.is_ok_and(|device| device.target.bmc.as_ref().map(|bmc| &bmc.address) == own)
+    };
+    let is_unsure = state.acts.keys().any(|name| may_go_on(machine, name) && is_behind_own(name));
+    is_unsure.then(|| "an update on its BMC has just ended unknown, and may go on".to_owned())
+}
+
+/// The checks of `require`.
+pub fn required(registry: &Registry, params: &Params) -> Result<Option<Query>, RpcError> {
+    let checks = Some(params::texts(params, "require")).filter(|checks| !checks.is_empty());
+    let query = checks.map(|checks| Query::read(registry, &checks, &Value::Null));
+    query.transpose().map_err(|error| error.field("require"))
+}
+
+/// Why `require` is not met, by device.
+pub async fn unmet(
+    run: &Run,
+    registry: &Registry,
+    devices: &[Device],
+) -> Result<BTreeMap<String, String>, JobError> {
+    let Some(query) = required(registry, run.params())? else { return Ok(BTreeMap::new()) };
+    let base = Survey { timeout_s: SurveyKind::Checks.seconds(), ..Survey::default() };
+    let looks = survey::for_table(run, registry, (&query, devices), &base, BTreeMap::new());
+    let table = query.table(devices, Box::pin(looks).await, |_, _| {});
+    let unmet = table["rows"].as_array().into_iter().flatten().filter_map(|row| {
+        let counted = ["jobs", "users"].into_iter().find(|key| row[key].as_u64() > Some(0));
+        let why =
+            row["why"].as_str().map(str::to_owned).or(counted.map(|key| format!("it has {key}")))?;
+        Some((row["device"].as_str()?.to_owned(), format!("`require` is not met: {why}")))
+    });
+    Ok(unmet.collect())
+}
+
+/// Declines one machine that does not meet `require`.
+pub async fn check_required(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let unmet = unmet(machine.run, machine.registry, std::slice::from_ref(machine.device)).await?;
+    machine
+        .ensure_not_stopped()
+        .and(unmet.into_values().next().map_or(Ok(()), |why| Err(JobError::Declined(why))))
+}

@@ -1,0 +1,96 @@
+//! Images, snapshots and plans that are stored, and who needs them.
+
+use crate::devices::params;
+use crate::{JobError, Run};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::declaration::Params;
+use tiebeam_devices::firmware::image::{CATALOG_FIELDS, Image, images};
+use tiebeam_devices::registry::{entries, find};
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::{Outcome, RpcError};
+
+/// The key under which an update records its plan.
+pub const PLAN_KEY: &str = "plan";
+
+/// The image that `image` names.
+pub fn image(state: &State, params: &Params) -> Result<Image, RpcError> {
+    find(&images(&state.config), ("image", "image"), params::text(params, "image")).cloned()
+}
+
+/// Refuses fields of an image that a member of an older version could not read.
+pub fn check_level(state: &State, fields: &Value) -> Result<(), RpcError> {
+    let newer = CATALOG_FIELDS.iter().find(|pointer| fields.pointer(pointer).is_some());
+    match newer.filter(|_| state.feature_level < tiebeam_core::level::MAKERS) {
+        Some(pointer) => Err(RpcError::not_in_this_version(&pointer[1..])),
+        None => Ok(()),
+    }
+}
+
+/// All snapshots.
+pub fn snapshots(state: &State) -> BTreeMap<String, Value> {
+    entries(&state.config, &["firmware", "snapshots"])
+}
+
+/// The snapshot that a parameter names.
+pub fn snapshot(state: &State, params: &Params, field: &str) -> Result<Value, RpcError> {
+    find(&snapshots(state), (field, "snapshot"), params::text(params, field)).cloned()
+}
+
+/// The folded rows of a snapshot. They are stored by target, since one list has 64 KiB at most.
+pub fn rows_of(snapshot: &Value) -> impl Iterator<Item = &Value> {
+    snapshot["targets"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .flat_map(|(_, rows)| rows.as_array())
+        .flatten()
+}
+
+/// The record of a job that has made a plan.
+pub fn plan(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
+    run.world().record_of(id).filter(|record| {
+        let has_planned =
+            record.result.result_output.as_ref().is_some_and(|all| all["next"].is_string());
+        &*record.name == "firmware_update" && record.outcome == Some(Outcome::Ok) && has_planned
+    })
+}
+
+/// Declines a change of an image that a live job is to write.
+pub fn check_idle(run: &Run, image: &str) -> Result<(), JobError> {
+    let is_in = |rows: &Value| {
+        rows.as_array()
+            .into_iter()
+            .flatten()
+            .any(|row| row["image"] == image && row["result"] == "ready")
+    };
+    for job in run.world().latest_state().jobs.values().filter(|job| !job.has_ended()) {
+        let params = &job.record.parameters;
+        let needs = match (&*job.record.name, job.recorded.get(PLAN_KEY)) {
+            ("firmware_flash", _) => params::text(params, "image") == image,
+            ("firmware_full_update", _) => params.get("rows").is_some_and(is_in),
+            ("firmware_update", Some(own)) => is_in(&own["rows"]),
+            ("firmware_update", None) => {
+                plan(run, params::text(params, "plan")).is_some_and(|plan| {
+                    plan.result.result_output.iter().any(|all| is_in(&all["rows"]))
+                })
+            }
+            _ => false,
+        };
+        if needs {
+            return Err(JobError::Declined(format!("job {} needs {image}", job.record.job)));
+        }
+    }
+    Ok(())
+}
+
+/// Declines, unless `force` is given, a change that takes a snapshot's way back.
+pub fn check_snapshots(run: &Run, image: &str) -> Result<(), JobError> {
+    let mut all = snapshots(&run.state()).into_iter().filter(|_| !run.flag("force", false));
+    let needing = all.find(|(_, snapshot)| rows_of(snapshot).any(|row| row["image"] == image));
+    needing.map_or(Ok(()), |(name, _)| {
+        Err(JobError::Declined(format!("the snapshot {name} needs {image}; see `force`")))
+    })
+}

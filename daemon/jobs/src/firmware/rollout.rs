@@ -1,0 +1,340 @@
+//! Doing a plan: a part for each machine, in a moving window, and the members last.
+
+use super::blades;
+use super::options::{self, CALL, WEEK_S};
+use super::plan_rows::{self, PlanRow, PlanRows};
+use crate::batch::Batches;
+use crate::devices::act::device_handle::DeviceHandle;
+use crate::devices::act::drain;
+use crate::devices::act::fleet::{AT_ONCE_MAX, in_order};
+use crate::devices::rights::Rights;
+use crate::world::{ChildJob, ChildOptions};
+use crate::{JobError, Run};
+use futures_util::future::{Either, select};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::declaration::Params;
+use tiebeam_devices::entry::Device;
+use tiebeam_devices::hold::Hold;
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::Outcome;
+
+const PART: &str = "firmware_full_update";
+/// Machines that a message names.
+const NAMED_MAX: usize = 3;
+/// Milliseconds between two looks at State.
+const TICK_MS: u64 = 250;
+
+/// How a machine ended. This is recorded: the history may drop the part's own record.
+#[derive(Default, Serialize, Deserialize)]
+struct MachineResult {
+    /// `None` while the part goes on.
+    outcome: Option<Outcome>,
+    why: Option<String>,
+    /// The part's output.
+    targets: Value,
+    /// Why the machine is not back in service.
+    held: Option<String>,
+}
+
+impl MachineResult {
+    fn has_failed(&self) -> bool {
+        self.held.is_some()
+            || self.outcome.is_some_and(|end| !matches!(end, Outcome::Ok | Outcome::Declined))
+    }
+}
+
+struct Rollout<'a> {
+    run: &'a Run,
+    rows: PlanRows,
+    params: Params,
+    registry: &'a Registry,
+    devices: BTreeMap<String, Device>,
+    /// For each blade, the other blade whose rows update the BMC of both.
+    carriers: BTreeMap<String, String>,
+    count: usize,
+    term: u64,
+}
+
+type Ends = BTreeMap<String, MachineResult>;
+
+/// The caller's permits for an update of all these devices; `None` if the caller needs none.
+pub fn permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
+    let state = Some(run.world().latest_state()).filter(|state| !state.is_issuer(run.caller()))?;
+    let rights = Rights::of(&state, run.principal(), &Registry::of(&state.config));
+    Some(rights.covering(("firmware_update", ""), devices))
+}
+
+/// Waits for the machines that go on after their update was cancelled.
+pub async fn wait_for_orphans(run: &Run) -> Result<(), JobError> {
+    while !run.flag("beside", false) {
+        let state = run.world().latest_state();
+        let live = state.running.iter().map(|job| &state.jobs[job]);
+        let orphans =
+            live.filter(|job| job.record.name.starts_with("firmware_") && state.is_orphan(job));
+        let ids = Vec::from_iter(orphans.map(|job| job.record.job.to_string()).take(NAMED_MAX));
+        if ids.is_empty() {
+            break;
+        }
+        run.world().progress(0, &format!("waits for {} of an earlier update", ids.join(", ")));
+        run.world().sleep(4 * TICK_MS).await;
+        run.stop_reason().map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+/// Does the recorded plan.
+pub async fn run(run: &Run, plan: &Value) -> Result<Value, JobError> {
+    let (registry, rows) = (Registry::of(&run.state().config), plan_rows::unfold(plan));
+    let known = registry
+        .devices
+        .keys()
+        .filter_map(|name| Some((name.clone(), registry.device(name).ok()?)));
+    let devices = BTreeMap::from_iter(known);
+    let order = async {
+        let ready = rows.iter().filter(|(_, rows)| rows.iter().any(PlanRow::is_ready));
+        let ready = ready.filter_map(|(name, _)| devices.get(name).cloned()).collect();
+        let names = |some: Vec<Device>| Vec::from_iter(some.into_iter().map(|one| one.target.name));
+        Ok(<[_; 2]>::from(in_order(run, &CALL, ready)).map(names))
+    };
+    let [others, members] = run.memoize("order", order).await?;
+    let (params, count) =
+        (plan["params"].as_object().cloned().unwrap_or_default(), others.len() + members.len());
+    let (carriers, term) = (blades::carriers(&devices, &rows), run.world().master().1);
+    let rollout =
+        Rollout { run, rows, params, registry: &registry, devices, carriers, count, term };
+    let at_once = run.param("batch").map_or(1, |_| Batches::of(run, count).size.min(AT_ONCE_MAX));
+    let mut ends = Ends::new();
+    rollout.work(&others, at_once, &mut ends).await?;
+    rollout.work(&members, 1, &mut ends).await?;
+    rollout.conclude(plan, &ends)
+}
+
+impl Rollout<'_> {
+    async fn work(
+        &self,
+        names: &[String],
+        at_once: usize,
+        ends: &mut Ends,
+    ) -> Result<(), JobError> {
+        let (world, failures_max) =
+            (self.run.world(), self.run.int("stop_after_failures").unwrap_or(1));
+        let is_noted = |what: &str, name: &str| world.recorded(&format!("{what} {name}")).is_some();
+        let (mut live, mut new) = (FuturesUnordered::new(), Vec::new());
+        // What an earlier master began comes first, so that those failures count at once.
+        for name in names.iter().rev() {
+            match (is_noted("begun", name), is_noted("end", name)) {
+                (_, true) => ends.extend([self.machine(name).await?]),
+                (true, _) => live.push(self.machine(name)),
+                _ => new.push(name),
+            }
+        }
+        loop {
+            let failures = ends.values().filter(|end| end.has_failed()).count();
+            while live.len() < at_once
+                && (failures as i64) < failures_max
+                && self.run.stop_reason().is_none()
+                && let Some(at) = new.iter().rposition(|name| !self.waits(name, names, ends))
+            {
+                let name = new.remove(at);
+                match self.lost_bmc(name, ends) {
+                    Some(end) => ends.extend([(name.clone(), end)]),
+                    None => live.push(self.machine(name)),
+                }
+            }
+            self.tell_progress(ends.len(), failures)?;
+            let end = match select(live.next(), world.sleep(4 * TICK_MS)).await {
+                Either::Left((end, _)) => end,
+                // A job that is to stop has no pauses.
+                Either::Right((_, end)) if self.run.stop_reason().is_some() => end.await,
+                Either::Right(_) => continue,
+            };
+            let Some(end) = end else { return Ok(()) };
+            ends.extend([end?]);
+        }
+    }
+
+    /// Whether a blade waits for the update of its BMC by another machine of this `turn`.
+    fn waits(&self, name: &str, turn: &[String], ends: &Ends) -> bool {
+        self.carriers
+            .get(name)
+            .is_some_and(|other| !ends.contains_key(other) && turn.contains(other))
+    }
+
+    /// The end of a blade whose BMC was not updated well.
+    fn lost_bmc(&self, name: &str, ends: &Ends) -> Option<MachineResult> {
+        let other = self.carriers.get(name)?;
+        let targets = &ends.get(other)?.targets;
+        let is_well = |row: &PlanRow| {
+            targets[&row.target]["result"].as_str().is_some_and(plan_rows::is_up_to_date)
+        };
+        (!self.rows[other].iter().filter(|row| blades::updates_all(row)).all(is_well)).then(|| {
+            MachineResult {
+                outcome: Some(Outcome::Declined),
+                why: Some("the update of its BMC did not end well".to_owned()),
+                ..MachineResult::default()
+            }
+        })
+    }
+
+    /// An error ends a run that another master has overtaken.
+    fn check_term(&self) -> Result<(), JobError> {
+        let why = || JobError::Indeterminate("another master goes on with the job".to_owned());
+        (self.run.world().master().1 == self.term).then_some(()).ok_or_else(why)
+    }
+
+    fn tell_progress(&self, done: usize, failures: usize) -> Result<(), JobError> {
+        let (world, state) = (self.run.world(), self.run.world().latest_state());
+        let mut texts = vec![format!("{done} of {} machines done", self.count)];
+        texts.extend((failures > 0).then(|| format!("{failures} failed")));
+        for part in state.live_children(&self.run.job_id()).take(NAMED_MAX) {
+            let deepest = state.live_children(&part.record.job).next().unwrap_or(part);
+            texts.extend(world.progress_of(&deepest.record.job));
+        }
+        self.check_term().map(|()| self.run.progress(done, self.count, &texts.join("; ")))
+    }
+
+    fn part(&self, name: &String) -> ChildJob {
+        let bmc = |name: &String| blades::bmc(&self.devices, name);
+        let is_near =
+            |other: &&String| *other != name && bmc(other).is_some() && bmc(other) == bmc(name);
+        let rows = Vec::from_iter(self.rows[name].iter().filter(|row| row.is_ready()));
+        // A permit for one blade does not reach what that blade shares with others.
+        let is_shared = rows.iter().any(|row| row.shared);
+        let neighbours =
+            Vec::from_iter(self.devices.keys().filter(|other| is_shared && is_near(other)));
+        let mut permits = permits(self.run, &[name]).unwrap_or_default();
+        for other in &neighbours {
+            permits
+                .retain(|id| self::permits(self.run, &[other]).is_some_and(|all| all.contains(id)));
+        }
+        ChildJob {
+            job: PART,
+            params: options::hand_down(
+                &self.params,
+                json!({"device": name, "rows": rows, "neighbours": neighbours}),
+            ),
+            key: name.clone(),
+            deadline_s: WEEK_S,
+            child_options: ChildOptions { goes_on: true, permits, paid: None },
+        }
+    }
+
+    /// One machine, until it is back in service or named.
+    async fn machine(&self, name: &String) -> Result<(String, MachineResult), JobError> {
+        let end = async {
+            self.run.world().record(&format!("begun {name}"), Value::Null).await?;
+            let was_drained = self.was_drained(name).await?;
+            let end = match self.run.world().run_child(self.part(name)).await {
+                Ok(record) => MachineResult {
+                    outcome: record.outcome,
+                    why: record.result.result_desc.clone(),
+                    targets: json!(record.result.result_output),
+                    held: match self.until_back(name, &record.job).await? {
+                        None if !was_drained => self.foreign_drain(name).await,
+                        held => held,
+                    },
+                },
+                Err(error) => MachineResult {
+                    outcome: Some(error.outcome()),
+                    why: Some(error.to_string()),
+                    ..MachineResult::default()
+                },
+            };
+            self.check_term().and(Ok(end))
+        };
+        Ok((name.clone(), self.run.memoize(&format!("end {name}"), end).await?))
+    }
+
+    /// What Slurm says of a machine, if anything.
+    async fn slurm_node(&self, name: &str) -> Option<drain::SlurmNode> {
+        let machine = DeviceHandle::new(self.run, self.registry, &CALL, self.devices.get(name)?);
+        drain::slurm_state(&machine, 0).await.ok()
+    }
+
+    /// Why Slurm gives a machine no jobs, unless a job of this cluster is the reason.
+    async fn foreign_drain(&self, name: &str) -> Option<String> {
+        Some(format!("Slurm keeps it drained: {}", self.slurm_node(name).await?.foreign_reason?))
+    }
+
+    /// Whether somebody else may have drained the machine before its update began.
+    async fn was_drained(&self, name: &str) -> Result<bool, JobError> {
+        if self.devices.get(name).is_none_or(|device| device.entry.scheduler.is_none()) {
+            return Ok(false);
+        }
+        let look = async {
+            Ok(self
+                .slurm_node(name)
+                .await
+                .is_none_or(|slurm_node| slurm_node.foreign_reason.is_some()))
+        };
+        self.run.memoize(&format!("drained {name}"), look).await
+    }
+
+    async fn until_back(&self, name: &str, job: &str) -> Result<Option<String>, JobError> {
+        let world = self.run.world();
+        while Hold::on(&world.latest_state().config, name)
+            .is_some_and(|hold| hold.job.as_deref() == Some(job))
+        {
+            let stopped =
+                || self.run.stop_reason().map(|_| format!("device_return follows job {job}"));
+            if let Some(why) = world.last_retry_error("held", name).or_else(stopped) {
+                return Ok(Some(why));
+            }
+            world.sleep(TICK_MS).await;
+            self.check_term()?;
+        }
+        Ok(None)
+    }
+
+    fn conclude(mut self, plan: &Value, ends: &Ends) -> Result<Value, JobError> {
+        let mut results = Vec::new();
+        for (name, rows) in &mut self.rows {
+            for row in rows.iter_mut().filter(|row| row.is_ready()) {
+                let end = ends.get(name);
+                let own = end.map_or(&Value::Null, |end| &end.targets[&row.target]);
+                match (own["result"].as_str(), end.map(|end| (end.outcome, end.why.as_deref()))) {
+                    (Some(result), _) => row.end(result, own["why"].as_str()),
+                    (None, Some((None, _))) => row.end("running", None),
+                    (None, Some((Some(Outcome::Declined), why))) => row.end("declined", why),
+                    (None, Some((Some(Outcome::Indeterminate), why))) => row.end("unknown", why),
+                    (None, end) => row.end("not_run", end.and_then(|(_, why)| why)),
+                }
+                results.push(row.result.clone());
+            }
+        }
+        let mut output = plan_rows::output(&self.rows);
+        for key in ["plan", "snapshot"].into_iter().filter(|key| !plan[key].is_null()) {
+            output[key] = plan[key].clone();
+        }
+        let held = BTreeMap::from_iter(
+            ends.iter().filter_map(|(name, end)| Some((name, end.held.as_ref()?))),
+        );
+        output["held"] = json!(held);
+        let are_all = |words: &[&str]| results.iter().all(|one| words.contains(&one.as_str()));
+        // A fleet that is up to date stays so, whatever the plan says of one silent BMC.
+        let has = |result: &str| !output["counts"][result].is_null();
+        let is_refused =
+            |row: &PlanRow| row.result == "declined" && row.target != plan_rows::ANY_TARGET;
+        let is_current = results.is_empty() && !self.rows.values().flatten().any(is_refused);
+        let is_declined = has("declined") && !(is_current && has("already"));
+        let outcome = match self.run.stop_reason() {
+            None if are_all(&["declined", "not_run"]) && is_declined && held.is_empty() => {
+                Outcome::Declined
+            }
+            _ if results.iter().all(|one| plan_rows::is_up_to_date(one)) && held.is_empty() => {
+                return Ok(output);
+            }
+            _ if results.iter().any(|one| one == "unknown") => Outcome::Indeterminate,
+            stop => stop.map_or(Outcome::Failed, |stop| stop.outcome()),
+        };
+        let whys = ends.iter().filter_map(|(name, end)| {
+            Some(format!("{name}: {}", end.why.as_ref().or(end.held.as_ref())?))
+        });
+        let summary = output["summary"].as_str().map(str::to_owned);
+        let text = Vec::from_iter(summary.into_iter().chain(whys.take(NAMED_MAX))).join("; ");
+        Err(JobError::Partly { outcome, text, output })
+    }
+}

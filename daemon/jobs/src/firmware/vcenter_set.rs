@@ -1,0 +1,53 @@
+//! `vcenter_set`: registers a vCenter.
+
+use super::options;
+use crate::devices::edit::{self, Edited};
+use crate::devices::params;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path::path;
+use tiebeam_devices::entry::check_name;
+use tiebeam_devices::registry::Registry;
+use tiebeam_proto::RpcError;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "vcenter_set",
+        summary: "Register a vCenter, or change its fields",
+        description: "vcenter_sync then finds its hosts among the devices.",
+        params: &[
+            Param::mandatory("name", ParamType::Line, "a name for it"),
+            Param::optional("address", ParamType::Line, "name or IP address, perhaps with a port"),
+            Param::optional("credential", ParamType::Line, "a login of credential_set"),
+            Param::optional(
+                "pin",
+                ParamType::Line,
+                "sha256:… of its public key; the first one seen",
+            ),
+        ],
+        examples: &[r#"{"name": "vc1", "address": "vc1.example", "credential": "vc"}"#],
+        locks: edit::DECLARATION.locks,
+        state_check: |state, _, params| edit::check(state, params, set),
+        ..options::MODIFY
+    },
+    run: |run| Box::pin(vcenter_set(run)),
+};
+
+fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+    let (name, text) =
+        (params::text(params, "name"), |key: &str| Some(params.get(key)?.as_str()?.to_owned()));
+    check_name("name", name)?;
+    let vcenter = registry.vcenters.entry(name.to_owned()).or_default();
+    text("address").into_iter().for_each(|address| vcenter.address = address);
+    text("credential").into_iter().for_each(|credential| vcenter.credential = credential);
+    vcenter.pin = text("pin").or(vcenter.pin.take());
+    Ok(Edited::of([name]))
+}
+
+async fn vcenter_set(run: Run) -> Result<Value, JobError> {
+    let (name, (registry, _)) = (params::text(run.params(), "name"), edit::plan(&run, set)?);
+    let at = path(&["vcenters", name]);
+    run.revision_at(&at);
+    run.set(&at, json!(registry.vcenters.get(name))).and(Ok(Value::Null))
+}

@@ -1,0 +1,84 @@
+//! `vcenter_sync`: finds out which host of a vCenter is which device.
+//!
+//! As `device_trust`, the job holds no lock, and runs again if an entry that it writes has changed.
+
+use super::options;
+use crate::devices::summary::ResultSummary;
+use crate::devices::{edit, params, survey};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path::path;
+use tiebeam_devices::check::Check;
+use tiebeam_devices::entry::{Device, MachineIdentity};
+use tiebeam_devices::probe_protocol::{Survey, SurveyKind};
+use tiebeam_devices::registry::Registry;
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "vcenter_sync",
+        summary: "Link the hosts of a vCenter to devices",
+        description: "Compares the UUID, and then the serial number, with what device_trust has \
+                      noted. Returns host lists: `{linked, kept, ambiguous, unknown, summary}`.",
+        params: &[Param::mandatory("vcenter", ParamType::Line, "a name of vcenter_set")],
+        examples: &[r#"{"vcenter": "vc1"}"#],
+        state_check: |state, _, params| {
+            Registry::of(&state.config)
+                .vcenter("vcenter", params::text(params, "vcenter"))
+                .map(drop)
+        },
+        ..options::ACT
+    },
+    run: |run| Box::pin(vcenter_sync(run)),
+};
+
+async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
+    let (registry, name) =
+        (Registry::of(&run.state().config), params::text(run.params(), "vcenter"));
+    let (vcenter, question) = ([registry.vcenter("vcenter", name)?], SurveyKind::Hosts(None));
+    let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
+    let mut found = survey::devices(&run, &registry, &vcenter, &base, &|_| vec![Check::Bmc]).await;
+    let found = found.remove(name).unwrap_or_default();
+    found.misses().next().map_or(Ok(()), |miss| Err(JobError::Failed(miss.to_string())))?;
+    let at = path(&["vcenters", name]);
+    run.revision_at(&at);
+    run.set(&at.child("pin"), json!(found.pins.bmc))?;
+    let (devices, mut tally) =
+        (params::devices(&registry, &Params::new())?, ResultSummary::default());
+    let fitting = Vec::from_iter(found.hosts.iter().map(|host| fitting(&devices, &host.is)));
+    for (host, own) in found.hosts.iter().zip(&fitting) {
+        match own[..] {
+            [] => tally.note("unknown", &host.name),
+            [device] if fitting.iter().filter(|other| *other == own).count() == 1 => {
+                let (at, link) =
+                    (path(&["devices", device]), json!(format!("{name}/{}", host.name)));
+                if registry.devices[device]["host"] == link {
+                    tally.note("kept", device);
+                } else if edit::moves_held(&run.state(), device, "host", &link) {
+                    run.warn(format!(
+                        "{device} is {link}, but keeps its link while a job holds it"
+                    ));
+                    tally.note("kept", device);
+                } else {
+                    run.revision_at(&at);
+                    run.set(&at.child("host"), link)?;
+                    tally.note("linked", device);
+                }
+            }
+            _ => tally.note("ambiguous", &host.name),
+        }
+    }
+    Ok(tally.output())
+}
+
+fn fitting<'a>(devices: &'a [Device], host: &MachineIdentity) -> Vec<&'a str> {
+    let by = |fact: fn(&MachineIdentity) -> Option<&String>| {
+        let is_same = |one: &&Device| {
+            fact(&one.entry.is).zip(fact(host)).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
+        };
+        Vec::from_iter(devices.iter().filter(is_same).map(|one| one.target.name.as_str()))
+    };
+    Some(by(|is| is.uuid.as_ref()))
+        .filter(|all| !all.is_empty())
+        .unwrap_or_else(|| by(|is| is.serial.as_ref()))
+}

@@ -1,0 +1,41 @@
+//! A wait for a machine, counted in that machine's looks.
+
+use crate::JobError;
+use crate::devices::act::device_handle::DeviceHandle;
+
+/// A new master begins such a wait anew, which only makes it longer. Limits are recorded instead.
+#[derive(Clone, Copy)]
+pub struct PollTimer<'a> {
+    machine: &'a DeviceHandle<'a>,
+    since_us: u64,
+}
+
+impl<'a> PollTimer<'a> {
+    /// A wait that begins now.
+    pub fn new(machine: &'a DeviceHandle<'a>) -> PollTimer<'a> {
+        PollTimer { machine, since_us: machine.run.world().clock_us() }
+    }
+
+    fn elapsed_ms(self) -> u64 {
+        self.machine.run.world().clock_us().saturating_sub(self.since_us) / 1000
+    }
+
+    /// Whether the time of so many looks has passed.
+    pub fn polls_elapsed(self, looks: u32) -> bool {
+        self.elapsed_ms() >= u64::from(looks) * self.machine.device.entry.poll_interval_ms()
+    }
+
+    /// Whether so many seconds have passed.
+    pub fn has_lasted_s(self, seconds: impl Into<u64>) -> bool {
+        self.elapsed_ms() >= seconds.into() * 1000
+    }
+
+    /// Tells how far the job is and pauses: for a look at most, and less while the wait is young.
+    pub async fn pause(self, percent: u8, text: &str) -> Result<(), JobError> {
+        let (world, look_ms) =
+            (self.machine.run.world(), self.machine.device.entry.poll_interval_ms());
+        world.progress(percent, text);
+        world.sleep((self.elapsed_ms() / 10).max(2000).min(look_ms)).await;
+        self.machine.ensure_not_stopped()
+    }
+}

@@ -1,0 +1,193 @@
+//! ConfD's four jobs on remote volumes: stores of files outside the cluster.
+
+use crate::devices::params;
+use crate::error::within;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy, no_locks};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+use tiebeam_core::tree::merge_patch;
+use tiebeam_core::{State, level};
+use tiebeam_devices::entry::check_name;
+use tiebeam_devices::firmware::image_requests::RemoteVolume;
+use tiebeam_devices::registry::{Registry, find};
+use tiebeam_proto::{Kind, RpcError};
+
+const SECTION: &str = "remote_volumes";
+const NAME: &str = "remote_volume_name";
+const ID: &str = "remote_volume_id";
+/// ConfD numbers remote volumes from here.
+const FIRST_ID: u32 = 10_000;
+
+const MODIFY: Declaration =
+    Declaration { group: "storage", since_level: level::FIRMWARE, ..Declaration::MODIFY };
+
+const ONE: Declaration = Declaration {
+    params: &[
+        Param::mandatory(NAME, ParamType::Line, "the volume's name").or(&[ID]),
+        Param::optional(ID, ParamType::Int, "the volume's number"),
+    ],
+    examples: &[r#"{"remote_volume_name": "depot"}"#],
+    locks: |_, _| vec![Lock::write(SECTION), Lock::write("credentials")],
+    state_check: |state, _, params| named(state, params).map(drop),
+    ..MODIFY
+};
+
+pub(crate) static ADD: Job = Job {
+    declaration: Declaration {
+        name: "remote_volume_add",
+        summary: "Add a store of files: a bucket of S3, or a folder",
+        description: "firmware_image_load reads from volume://NAME/…. Returns `{name, id}`.",
+        params: &[
+            Param::mandatory("vol_type", ParamType::Line, "s3 or file"),
+            Param::mandatory(
+                "url",
+                ParamType::Line,
+                "https://HOST/BUCKET, https://BUCKET.HOST, file:///…",
+            ),
+            Param::optional(NAME, ParamType::Line, "a new name; r and its number"),
+            Param::optional(ID, ParamType::Int, "a new number, from 10000"),
+            Param::optional("credential", ParamType::Line, "has the access key and the secret key"),
+            Param::optional("username", ParamType::Line, "the access key, for a new credential"),
+            Param::optional("password", ParamType::Line, "the secret key for that")
+                .secret(Secrecy::Password),
+            Param::optional("region", ParamType::Line, "for signatures; us-east-1"),
+            Param::optional(
+                "authority",
+                ParamType::Text,
+                "who vouches for the server, PEM; the system's",
+            ),
+        ],
+        examples: &[r#"{"vol_type": "s3", "url": "https://s3.example/fw"}"#],
+        precheck: |params| within(params, ID, FIRST_ID.into()..=i32::MAX.into()),
+        state_check: |state, _, params| new(state, params).map(drop),
+        ..ONE
+    },
+    run: |run| Box::pin(add(run)),
+};
+
+pub(crate) static INFO: Job = Job {
+    declaration: Declaration {
+        name: "remote_volume_info",
+        kind: Kind::Read,
+        summary: "Show a remote volume",
+        description: "Returns `{name, id, type, url, credential, region, authority}`.",
+        locks: no_locks,
+        ..ONE
+    },
+    run: |run| {
+        Box::pin(async move {
+            let (name, volume) = named(&run.state(), run.params())?;
+            Ok(merge_patch(Some(json!({"name": name})), &json!(volume)))
+        })
+    },
+};
+
+pub(crate) static LIST: Job = Job {
+    declaration: Declaration {
+        name: "remote_volume_list",
+        group: ONE.group,
+        kind: Kind::Read,
+        summary: "List the remote volumes",
+        description: "Returns their names.",
+        ..MODIFY
+    },
+    run: |run| {
+        Box::pin(async move { Ok(Registry::of(&run.state().config).volumes.into_keys().collect()) })
+    },
+};
+
+pub(crate) static REMOVE: Job = Job {
+    declaration: Declaration {
+        name: "remote_volume_remove",
+        summary: "Forget a remote volume",
+        description: "The volume's files and its credential stay.",
+        ..ONE
+    },
+    run: |run| {
+        Box::pin(async move {
+            let (name, _) = named(&run.state(), run.params())?;
+            run.remove(&path(&[SECTION, &name])).and(Ok(Value::Null))
+        })
+    },
+};
+
+fn named(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
+    let (volumes, name) = (Registry::of(&state.config).volumes, params::text(params, NAME));
+    let Some(id) = params.get(ID) else {
+        return Ok((name.to_owned(), find(&volumes, (NAME, "remote volume"), name)?.clone()));
+    };
+    let found = volumes.into_iter().find(|(_, volume)| *id == volume.id);
+    found.ok_or_else(|| RpcError::invalid(ID, "no remote volume has this number"))
+}
+
+fn is_url_of(kind: &str, url: &str) -> bool {
+    match (kind, url.split_once("://")) {
+        ("file", Some(("file", folder))) => folder.starts_with('/'),
+        ("s3", Some(("http" | "https", rest))) => {
+            !rest.is_empty()
+                && !rest.contains(['@', '?', ' '])
+                && rest.trim_end_matches('/').matches('/').count() <= 1
+        }
+        _ => false,
+    }
+}
+
+fn new(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
+    let Registry { volumes, credentials, .. } = Registry::of(&state.config);
+    let (text, has) = (
+        |name: &str| Some(params.get(name)?.as_str()?.to_owned()),
+        |name| params.contains_key(name),
+    );
+    let next = volumes.values().map(|volume| volume.id + 1).max().unwrap_or(FIRST_ID);
+    let id = params.get(ID).and_then(|id| id.as_u64()?.try_into().ok()).unwrap_or(next);
+    let name = text(NAME).unwrap_or_else(|| format!("r{:04}", id - FIRST_ID));
+    let (kind, url) =
+        (params::text(params, "vol_type").to_owned(), params::text(params, "url").to_owned());
+    let own = has("username").then(|| format!("volume-{name:.56}"));
+    check_name(NAME, &name)?;
+    text("credential")
+        .map(|name| find(&credentials, ("credential", "credential"), &name))
+        .transpose()?;
+    let rules = [
+        (["s3", "file"].contains(&kind.as_str()), "vol_type", "this version knows s3 and file"),
+        (is_url_of(&kind, &url), "url", "give https://HOST/BUCKET without a login, or file:///…"),
+        (!volumes.contains_key(&name), NAME, "a remote volume has this name already"),
+        (volumes.values().all(|other| other.id != id), ID, "a remote volume has this number"),
+        (has("username") == has("password"), "password", "give `username` and `password`"),
+        (!(has("username") && has("credential")), "credential", "give this or `username`"),
+        (
+            own.iter().all(|own| !credentials.contains_key(own)),
+            "username",
+            "the credential volume-NAME exists; name it, or remove it",
+        ),
+    ];
+    if let Some((_, field, why)) = rules.into_iter().find(|(holds, ..)| !holds) {
+        return Err(RpcError::invalid(field, why));
+    }
+    let credential = own.or(text("credential"));
+    Ok((
+        name,
+        RemoteVolume {
+            id,
+            kind,
+            url,
+            credential,
+            region: text("region"),
+            authority: text("authority"),
+        },
+    ))
+}
+
+async fn add(run: Run) -> Result<Value, JobError> {
+    run.revision_at(&path(&[SECTION]));
+    let (name, volume) = new(&run.state(), run.params())?;
+    if let Some((own, secret)) = volume.credential.as_ref().zip(run.param("password")) {
+        let at = path(&["credentials", own]);
+        run.set(&at, json!({"user": run.text("username"), "ipmi": false}))?;
+        run.set_secret(&at.child("secret"), secret)?;
+    }
+    run.set(&path(&[SECTION, &name]), merge_patch(None, &json!(volume)))?;
+    Ok(json!({"name": name, "id": volume.id}))
+}

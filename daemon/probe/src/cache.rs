@@ -1,0 +1,84 @@
+//! Shared answers: ten dashboards that ask the same cost a device one look.
+
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+/// Answers of one kind that are kept. Beyond that all are forgotten, which only costs looks.
+const KEPT_MAX: usize = 100_000;
+
+/// How new the answers of one survey must be.
+#[derive(Clone, Copy, Debug)]
+pub struct Freshness {
+    /// When the survey began.
+    pub began: Instant,
+    /// How much older an answer may be. With zero, a look that had begun before does not count.
+    pub max_age: Duration,
+}
+
+struct Slot<T> {
+    began: Instant,
+    answer: OnceCell<(Instant, T)>,
+}
+
+/// Answers by the hash of their question.
+pub struct ResultCache<T>(Mutex<BTreeMap<[u8; 32], Arc<Slot<T>>>>);
+
+/// Locks a table that stays usable whatever happened to another task.
+pub fn lock<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
+    table.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<T: Clone> ResultCache<T> {
+    /// No answers yet.
+    pub const fn new() -> ResultCache<T> {
+        ResultCache(Mutex::new(BTreeMap::new()))
+    }
+
+    /// A fresh answer to the question, or else that of `look`. If the survey that looks runs out of
+    /// time, the next one that waits takes over.
+    pub async fn get(&self, question: &str, fresh: Freshness, look: impl Future<Output = T>) -> T {
+        let slot = self.slot(Sha256::digest(question).into(), fresh);
+        let stamped = async || {
+            let answer = look.await;
+            (Instant::now(), answer)
+        };
+        slot.answer.get_or_init(stamped).await.1.clone()
+    }
+
+    fn slot(&self, key: [u8; 32], Freshness { began, max_age }: Freshness) -> Arc<Slot<T>> {
+        let mut slots = lock(&self.0);
+        let is_fresh = |slot: &&Arc<Slot<T>>| match max_age.is_zero() {
+            true => slot.began >= began,
+            false => slot.answer.get().is_none_or(|(ended, _)| *ended + max_age >= began),
+        };
+        if let Some(slot) = slots.get(&key).filter(is_fresh) {
+            return slot.clone();
+        }
+        if slots.len() >= KEPT_MAX {
+            slots.clear();
+        }
+        let slot = Arc::new(Slot { began: Instant::now(), answer: OnceCell::new() });
+        slots.insert(key, slot.clone());
+        slot
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_answer_is_shared_while_it_is_fresh() {
+        let (memo, hour) = (ResultCache::new(), Duration::from_secs(3600));
+        let later = |max_age| Freshness { began: Instant::now() + hour, max_age };
+        assert_eq!(memo.get("a", later(2 * hour), async { 1 }).await, 1);
+        assert_eq!(memo.get("a", later(2 * hour), async { 2 }).await, 1);
+        assert_eq!(memo.get("b", later(2 * hour), async { 3 }).await, 3);
+        assert_eq!(memo.get("a", later(hour / 2), async { 4 }).await, 4);
+        assert_eq!(memo.get("a", later(Duration::ZERO), async { 5 }).await, 5);
+    }
+}

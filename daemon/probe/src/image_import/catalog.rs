@@ -1,0 +1,190 @@
+//! Loads the packages that Dell's catalog names. Each file is checked against the catalog, and one
+//! that fails is refused alone.
+
+use super::source::Source;
+use super::{add, package, split, xml};
+use md5::{Digest, Md5};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::path::Path;
+use tiebeam_devices::firmware::dell_catalog::{self, Checksum, Package};
+use tiebeam_devices::firmware::image::{Image, ImageFile};
+use tiebeam_devices::firmware::image_requests::{ImportResult, Listed, Selection};
+use tiebeam_proto::canonical::hex;
+
+/// Images of one load. Their fields pass through the log, and must fit into the configuration.
+const PACKAGES_MAX: usize = 500;
+
+/// Whether a file in a folder or a zip is a catalog, by its name.
+pub fn has_usual_name(name: &str) -> bool {
+    let name = split(name).1.to_lowercase();
+    !name.starts_with('.') && name.trim_end_matches(".gz").ends_with("catalog.xml")
+}
+
+/// Whether a file that the caller has named is meant as a catalog.
+pub fn is_xml(name: &str) -> bool {
+    name.to_lowercase().trim_end_matches(".gz").ends_with(".xml")
+}
+
+/// A catalog that is at hand.
+pub struct Catalog<'a> {
+    /// The source of the catalog and of its packages.
+    pub source: &'a Source,
+    /// The catalog's name in that source.
+    pub name: &'a str,
+    /// The catalog's file on this machine.
+    pub path: &'a Path,
+    /// The name by which a later load finds the catalog again.
+    pub origin: &'a str,
+}
+
+fn is_selected(package: &Package, selection: &Selection) -> bool {
+    let Ok(Image { fits, .. }) = Image::read(&package.fields) else { return false };
+    let mut machines = selection.machines.iter().filter(|(system, _)| fits.has_model_of(system));
+    (selection.tools || !package.is_tool)
+        && (selection.all
+            || fits.has_model_like(&selection.models)
+            || machines
+                .any(|(system, items)| items.iter().any(|i| fits.mismatch(system, i).is_none())))
+}
+
+/// Drops the packages for 32 bits whose release has one for 64 bits, and repeated entries.
+fn prefer_64_bits(packages: &mut Vec<Package>) {
+    let release = |one: &Package| json!([one.fields["version"], one.fields["fits"]]).to_string();
+    let wide: BTreeSet<String> =
+        packages.iter().filter(|one| !one.is_32_bit).map(release).collect();
+    let mut names = BTreeSet::new();
+    packages.retain(|one| {
+        !(one.is_32_bit && wide.contains(&release(one))) && names.insert(one.name.clone())
+    });
+}
+
+impl Catalog<'_> {
+    /// Calls `each` for every software component, and returns the catalog's `baseLocation`.
+    fn components(&self, mut each: impl FnMut(Option<Package>)) -> Result<String, String> {
+        let root = xml::read(self.path, "Manifest", |element| {
+            if element.name == "SoftwareComponent" {
+                each(dell_catalog::package(&element));
+            }
+        })?;
+        Ok(root.attribute("baseLocation").to_owned())
+    }
+
+    pub async fn load(
+        &self,
+        selection: &Selection,
+        loaded: &mut ImportResult,
+    ) -> Result<(), String> {
+        let mut count = 0;
+        let mut packages = Vec::new();
+        let base = self.components(|package| {
+            count += 1;
+            // Twice the limit leaves room for the packages for 32 bits.
+            if packages.len() <= 2 * PACKAGES_MAX {
+                packages.extend(package.filter(|package| is_selected(package, selection)));
+            }
+        })?;
+        prefer_64_bits(&mut packages);
+        if packages.len() > PACKAGES_MAX {
+            return Err(format!(
+                "a load takes {PACKAGES_MAX} packages at most; name fewer `models`"
+            ));
+        }
+        *loaded.skipped.get_or_insert(0) += count - packages.len() as u64;
+        for package in packages {
+            let file = split(&package.path).1.to_owned();
+            if selection.is_dry_run {
+                let bytes = package.bytes.unwrap_or(0);
+                loaded.listed.push(Listed { image: package.name, file, bytes });
+                continue;
+            }
+            let fetched = self.fetch(&package, selection.download.then_some(&base)).await;
+            let added = fetched.and_then(|fetched| self.add(package, &fetched, loaded));
+            loaded.refused.extend(added.err().map(|why| (file, why)));
+        }
+        Ok(())
+    }
+
+    /// Adds a bare file, if the catalog has its checksum or its name.
+    pub fn describe(&self, file: &ImageFile, loaded: &mut ImportResult) -> Result<bool, String> {
+        let checksums = [Checksum::Sha256(file.sha256.clone()), md5_of(file)?];
+        let mut by_checksum = None;
+        let mut by_name = None;
+        self.components(|package| match package {
+            Some(package) if package.checksums.iter().any(|sum| checksums.contains(sum)) => {
+                by_checksum = Some(package);
+            }
+            Some(package) if split(&package.path).1.eq_ignore_ascii_case(&file.name) => {
+                by_name = Some(package);
+            }
+            _ => {}
+        })?;
+        let Some(package) = by_checksum.or(by_name) else { return Ok(false) };
+        Image::read(&package.fields).map_err(|error| error.message)?;
+        self.add(package, file, loaded).map(|()| true)
+    }
+
+    /// The file lies at its path beside the catalog. Some exports have no folders.
+    async fn fetch(&self, package: &Package, base: Option<&String>) -> Result<ImageFile, String> {
+        package::check_name(&package.path)?;
+        if package.checksums.is_empty() && self.origin.starts_with("http://") {
+            return Err("the catalog has no checksum for it, which http:// needs".to_owned());
+        }
+        let folder = split(self.name).0;
+        let why = match self.source.fetch(&format!("{folder}{}", package.path)).await {
+            Ok(file) => return Ok(file),
+            Err(why) => why,
+        };
+        if let Ok(file) = self.source.fetch(&format!("{folder}{}", split(&package.path).1)).await {
+            return Ok(file);
+        }
+        match base.map(|base| base.trim_end_matches('/')) {
+            None => Err(format!("{why}; `download: true` fetches what is missing")),
+            Some("") => Err(format!("{why}, and the catalog has no baseLocation")),
+            Some(base) => {
+                let url =
+                    format!("https://{}/{}", base.trim_start_matches("https://"), package.path);
+                Source::web(&url)?.fetch(&url).await
+            }
+        }
+    }
+
+    fn add(
+        &self,
+        mut package: Package,
+        file: &ImageFile,
+        loaded: &mut ImportResult,
+    ) -> Result<(), String> {
+        if let Some(bytes) = package.bytes.filter(|bytes| *bytes != file.bytes) {
+            return Err(format!("its size is {} bytes, and the catalog says {bytes}", file.bytes));
+        }
+        let is_intact = match package.checksums.first() {
+            Some(Checksum::Sha256(sum)) => *sum == file.sha256,
+            Some(md5 @ Checksum::Md5(_)) => *md5 == md5_of(file)?,
+            None => true,
+        };
+        if !is_intact {
+            return Err(
+                "its checksum is not the one in the catalog; fetch the file again".to_owned()
+            );
+        }
+        package.fields["catalog"] = json!(self.origin);
+        add(loaded, package.name, package.fields, file)
+    }
+}
+
+fn md5_of(file: &ImageFile) -> Result<Checksum, String> {
+    let hash = || -> std::io::Result<Checksum> {
+        let mut spooled = std::fs::File::open(&file.sha256)?;
+        let mut hash = Md5::new();
+        let mut buffer = vec![0; 1 << 16];
+        loop {
+            match spooled.read(&mut buffer)? {
+                0 => return Ok(Checksum::Md5(hex(&hash.finalize()))),
+                count => hash.update(&buffer[..count]),
+            }
+        }
+    };
+    hash().map_err(|error| error.to_string())
+}

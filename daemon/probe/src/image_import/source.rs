@@ -1,0 +1,200 @@
+//! Where files come from: the member's own folder, a web server, or a bucket.
+
+use super::spool::Spool;
+use crate::{credential, http_client};
+use reqwest::{Client, Response, Url};
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
+use std::cell::RefCell;
+use std::io::{BufReader, Write};
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+use tiebeam_devices::firmware::image::ImageFile;
+use tiebeam_devices::firmware::image_requests::{ImportRequest, RemoteVolume};
+use zip::ZipArchive;
+
+/// How long a signature is good; S3 allows clocks to differ by as much.
+const SIGNED: Duration = Duration::from_secs(900);
+/// Keys of one folder in a bucket.
+const KEYS_MAX: usize = 100_000;
+const PAGES_MAX: usize = 1000;
+
+/// A place with files.
+pub enum Source {
+    /// `images.folder`, without links.
+    Folder(PathBuf),
+    /// Has no file: stands in for a web server that is not trusted.
+    Nowhere,
+    /// Names are URLs.
+    Web(Client),
+    /// Names are keys.
+    Bucket(Client, Box<(Bucket, Option<Credentials>)>),
+    /// Names are those of a zip's members. Only what is asked for is unpacked.
+    Zip(RefCell<ZipArchive<BufReader<std::fs::File>>>),
+}
+
+impl Source {
+    /// The source of an order.
+    pub fn of(order: &ImportRequest) -> Result<Source, String> {
+        let client = |url, authority| {
+            http_client::client(url, authority)?.build().map_err(http_client::failure)
+        };
+        if let Some(volume) = &order.bucket {
+            let login =
+                volume.credential.as_ref().map(|name| credential::login(&order.logins, Some(name)));
+            let login = login.transpose().map_err(|miss| miss.why)?;
+            let keys = login.map(|login| Credentials::new(&login.user, &login.secret));
+            let bucket = bucket(volume).ok_or("the volume's `url` names no bucket")?;
+            return Ok(Source::Bucket(
+                client(&volume.url, volume.authority.as_deref())?,
+                Box::new((bucket, keys)),
+            ));
+        }
+        if order.from.contains("://") {
+            return Source::web(&order.from);
+        }
+        let folder = order.folder.as_ref().ok_or("the setting images.folder is not set")?;
+        folder.canonicalize().map(Source::Folder).map_err(|error| format!("images.folder: {error}"))
+    }
+
+    /// The source for URLs of this one's scheme.
+    pub fn web(url: &str) -> Result<Source, String> {
+        http_client::client(url, None)?.build().map(Source::Web).map_err(http_client::failure)
+    }
+
+    /// The path of a file on this machine, at which it can be read without a copy.
+    pub fn local_path(&self, name: &str) -> Option<PathBuf> {
+        let Source::Folder(folder) = self else { return None };
+        below(folder, name).ok().filter(|path| path.is_file())
+    }
+
+    /// A zip as a source, with the names of its members; `None` if the file is no zip.
+    pub fn zip(path: &Path) -> Option<(Source, Vec<String>)> {
+        let archive = ZipArchive::new(BufReader::new(std::fs::File::open(path).ok()?)).ok()?;
+        let names = archive.file_names().flatten().map(String::from).collect();
+        Some((Source::Zip(RefCell::new(archive)), names))
+    }
+
+    /// Spools one file.
+    pub async fn fetch(&self, name: &str) -> Result<ImageFile, String> {
+        let failed = |error: std::io::Error| format!("{name}: {error}");
+        let mut answer = match self {
+            Source::Folder(folder) => {
+                let path = Some(below(folder, name)?).filter(|path| path.is_file());
+                let path =
+                    path.ok_or_else(|| format!("{name} is no file; end a folder with `/`"))?;
+                return Spool::copy(name, &mut std::fs::File::open(path).map_err(failed)?)
+                    .map_err(failed);
+            }
+            Source::Nowhere => return Err(format!("{name} has no known checksum; use https://")),
+            Source::Zip(archive) => {
+                let mut archive = archive.borrow_mut();
+                let at = archive.index_for_name(name);
+                let at = at.or_else(|| archive.index_for_name(&name.replace('/', "\\")));
+                let at = at.ok_or_else(|| format!("the zip lacks {name}"))?;
+                let mut member = archive.by_index(at).map_err(|error| failed(error.into()))?;
+                return Spool::copy(name, &mut member).map_err(failed);
+            }
+            Source::Web(client) => get(client, name, name).await?,
+            Source::Bucket(client, at) => {
+                get(client, name, at.0.get_object(at.1.as_ref(), name).sign(SIGNED).as_str())
+                    .await?
+            }
+        };
+        let mut spool = Spool::new().map_err(failed)?;
+        while let Some(piece) = answer.chunk().await.map_err(http_client::failure)? {
+            spool.write_all(&piece).map_err(failed)?;
+        }
+        spool.finish(name).map_err(failed)
+    }
+
+    /// The names of the files directly in a folder.
+    pub async fn list(&self, prefix: &str) -> Result<Vec<String>, String> {
+        match self {
+            Source::Nowhere | Source::Web(_) | Source::Zip(_) => {
+                Err("a web server lists no folder; name a file".to_owned())
+            }
+            Source::Folder(folder) => {
+                let entries = below(folder, prefix)?
+                    .read_dir()
+                    .map_err(|error| format!("{prefix}: {error}"))?;
+                Ok(entries
+                    .flatten()
+                    .map(|one| format!("{prefix}{}", one.file_name().display()))
+                    .collect())
+            }
+            Source::Bucket(client, at) => list_keys(client, &at.0, at.1.as_ref(), prefix).await,
+        }
+    }
+}
+
+async fn list_keys(
+    client: &Client,
+    bucket: &Bucket,
+    credentials: Option<&Credentials>,
+    prefix: &str,
+) -> Result<Vec<String>, String> {
+    let mut keys = Vec::new();
+    let mut token: Option<String> = None;
+    for _ in 0..PAGES_MAX {
+        let mut action = bucket.list_objects_v2(credentials);
+        action.with_prefix(prefix);
+        action.with_delimiter("/");
+        if let Some(token) = token.take() {
+            action.with_continuation_token(token);
+        }
+        // Servers differ in whether they encode keys that they are asked to encode.
+        action.query_mut().remove("encoding-type");
+        let answer = get(client, prefix, action.sign(SIGNED).as_str()).await?;
+        let page =
+            ListObjectsV2::parse_response(&answer.text().await.map_err(http_client::failure)?);
+        let page = page.map_err(|error| format!("the bucket's list cannot be read: {error}"))?;
+        keys.extend(page.contents.into_iter().map(|object| object.key));
+        token = page.next_continuation_token;
+        if token.is_none() {
+            return Ok(keys);
+        }
+        if keys.len() > KEYS_MAX {
+            break;
+        }
+    }
+    Err("the folder has more than 100,000 files; name a smaller one".to_owned())
+}
+
+/// One answer for a missing file and a file elsewhere, so that callers learn nothing of the latter.
+fn below(folder: &Path, name: &str) -> Result<PathBuf, String> {
+    let climbs = Path::new(name).components().any(|part| part == Component::ParentDir);
+    let path =
+        folder.join(name).canonicalize().ok().filter(|path| !climbs && path.starts_with(folder));
+    path.ok_or_else(|| format!("there is no {name} below images.folder ({})", folder.display()))
+}
+
+fn bucket(volume: &RemoteVolume) -> Option<Bucket> {
+    let url = Url::parse(&volume.url).ok()?;
+    let mut endpoint = url.join("/").ok()?;
+    let (style, name) = match url.path().trim_matches('/') {
+        "" => {
+            let (name, host) = url.domain()?.split_once('.')?;
+            endpoint.set_host(Some(host)).ok()?;
+            (UrlStyle::VirtualHost, name)
+        }
+        name => (UrlStyle::Path, name),
+    };
+    let region = volume.region.clone().unwrap_or_else(|| "us-east-1".to_owned());
+    Bucket::new(endpoint, style, name.to_owned(), region).ok()
+}
+
+async fn get(client: &Client, name: &str, url: &str) -> Result<Response, String> {
+    let answer = client.get(url).send().await.map_err(http_client::failure)?;
+    match answer.status() {
+        reqwest::StatusCode::OK => Ok(answer),
+        status => {
+            let region = answer.headers().get("x-amz-bucket-region").and_then(|r| r.to_str().ok());
+            let is_misdirected = matches!(status.as_u16(), 301 | 400);
+            let advice = region.filter(|_| is_misdirected).map(|region| {
+                format!("; the bucket is in {region:.40}: give that `region`, with its `url`")
+            });
+            Err(format!("{name}: the server answers {status}{}", advice.unwrap_or_default()))
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! A file on its way into the working folder.
+
+use sha2::{Digest, Sha256};
+use std::io::{self, Read, Write};
+use tiebeam_devices::firmware::image::ImageFile;
+use tiebeam_devices::firmware::image_requests::FILE_BYTES_MAX;
+use tiebeam_proto::canonical::hex;
+
+/// One file is written at a time.
+const UNFINISHED: &str = "spool";
+/// Room that a load leaves on the disk, which also has the log.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+
+/// Counts and hashes what is written.
+pub struct Spool {
+    file: std::fs::File,
+    hash: Sha256,
+    bytes: u64,
+    room: u64,
+}
+
+impl Spool {
+    /// An empty file.
+    pub fn new() -> io::Result<Spool> {
+        let disk = rustix::fs::statvfs(".")?;
+        let room = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(FREE_BYTES_MIN);
+        Ok(Spool { file: std::fs::File::create(UNFINISHED)?, hash: Sha256::new(), bytes: 0, room })
+    }
+
+    /// Spools all that a reader has.
+    pub fn copy(name: &str, reader: &mut impl Read) -> io::Result<ImageFile> {
+        let mut spool = Spool::new()?;
+        io::copy(reader, &mut spool)?;
+        spool.finish(name)
+    }
+
+    /// Calls the file by its hash.
+    pub fn finish(self, name: &str) -> io::Result<ImageFile> {
+        let sha256 = hex(&self.hash.finalize());
+        std::fs::rename(UNFINISHED, &sha256)?;
+        let name = tiebeam_devices::cell::line(name.rsplit('/').next().unwrap_or(name));
+        Ok(ImageFile { name, bytes: self.bytes, sha256 })
+    }
+}
+
+impl Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes += bytes.len() as u64;
+        if self.bytes > FILE_BYTES_MAX {
+            return Err(io::Error::other("a file has at most 1 GiB"));
+        }
+        if self.bytes > self.room {
+            return Err(io::Error::other("less than 1 GiB would be left on the member's disk"));
+        }
+        self.hash.update(bytes);
+        self.file.write_all(bytes).and(Ok(bytes.len()))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,12 @@
+//! What the probe of an act tells its job.
+
+use std::io::Write;
+use tiebeam_devices::cell::CheckFailure;
+
+/// Whether a step did all that it should. An error means that nothing was sent.
+pub type Done = Result<bool, CheckFailure>;
+
+/// Prints a line of evidence. A reader that has gone must not end a cycle half way.
+pub fn print_line(line: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}

@@ -1,0 +1,116 @@
+//! Running another program, with a limit on its time and on its output.
+
+use crate::limits::with_child;
+use rustix::fs::{MemfdFlags, Mode, fchmod, memfd_create};
+use rustix::process::{Pid, Signal, kill_process_group};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::process::Stdio;
+use std::time::Duration;
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::process::Command;
+
+/// Bytes that are kept of what a program prints about one device.
+pub const OUTPUT_BYTES_MAX: u64 = 64 << 10;
+/// Time for the rest of the output after the exit: a grandchild may keep the pipes open.
+const AFTER_EXIT: Duration = Duration::from_millis(200);
+
+/// How a program ended.
+#[derive(Clone, Debug, Default)]
+pub struct Ended {
+    /// The exit status; `None` after a signal.
+    pub status: Option<i32>,
+    /// Whether the program was killed because its time was over.
+    pub is_late: bool,
+    /// Standard output, also of a program that was late.
+    pub output: String,
+    /// Standard error.
+    pub errors: String,
+}
+
+impl Ended {
+    /// The last line of standard error, where tools say why they failed.
+    pub fn complaint(&self) -> &str {
+        self.errors.trim().lines().last().unwrap_or("no message")
+    }
+}
+
+/// Kills a program with its children when the program is late or nobody waits any more.
+struct Group(Option<Pid>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let _ = self.0.map(|leader| kill_process_group(leader, Signal::KILL));
+    }
+}
+
+/// A command without input, whose messages are English.
+pub fn command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.env("LC_ALL", "C.UTF-8").stdin(Stdio::null());
+    command
+}
+
+/// A file that only exists in memory, as a program's input: secrets reach no disk.
+pub fn memory_file(content: &str) -> Result<File, CheckFailure> {
+    let make = || -> std::io::Result<File> {
+        let file = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
+        fchmod(&file, Mode::RUSR)?;
+        file.write_all_at(content.as_bytes(), 0)?;
+        Ok(file)
+    };
+    make().map_err(|error| {
+        CheckFailureKind::Failed.because(format!("cannot make a file in memory: {error}"))
+    })
+}
+
+/// Runs a program; `limit` counts from its start.
+pub async fn run(
+    mut command: Command,
+    limit: Duration,
+    bytes_max: u64,
+) -> Result<Ended, CheckFailure> {
+    with_child(async {
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+        let mut child = command.spawn().map_err(|error| {
+            let program = command.as_std().get_program().display();
+            CheckFailureKind::Failed.because(format!("install {program} on the member: {error}"))
+        })?;
+        let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        let out = read(child.stdout.take(), &mut output, bytes_max);
+        let err = read(child.stderr.take(), &mut errors, OUTPUT_BYTES_MAX);
+        let exit = tokio::time::timeout(limit, async {
+            tokio::select! {
+                biased;
+                _ = async { tokio::join!(out, err) } => {}
+                () = async {
+                    let _ = child.wait().await;
+                    tokio::time::sleep(AFTER_EXIT).await;
+                } => {}
+            }
+            child.wait().await
+        });
+        let exit = exit.await;
+        // The id of a process that was waited for may be another one's soon.
+        group.0.take_if(|_| child.id().is_none());
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Ok(Ended {
+            is_late: exit.is_err(),
+            status: exit.ok().and_then(|exit| exit.ok()?.code()),
+            output: text(&output),
+            errors: text(&errors),
+        })
+    })
+    .await
+}
+
+/// Reads a pipe to its end and keeps the beginning.
+async fn read(pipe: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>, bytes_max: u64) {
+    let Some(mut pipe) = pipe else { return };
+    let mut beginning = (&mut pipe).take(bytes_max);
+    while beginning.read_buf(kept).await.is_ok_and(|count| count > 0) {}
+    let _ = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await;
+}

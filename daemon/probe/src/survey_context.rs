@@ -1,0 +1,39 @@
+//! What the looks of one survey share: its order, and its time.
+
+use crate::cache::Freshness;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::probe_protocol::{Grant, Survey};
+use tokio::time::timeout_at;
+
+/// What the looks of one survey share.
+pub struct SurveyContext {
+    /// The survey without its targets.
+    pub survey: Survey,
+    /// What the member's settings say of each program.
+    pub grants: BTreeMap<String, Result<Grant, String>>,
+    /// How new answers must be.
+    pub fresh: Freshness,
+}
+
+/// The cell of a check that the survey did not reach.
+pub fn no_time() -> CheckFailure {
+    CheckFailureKind::Late.because("no time; ask for fewer devices, or raise timeout_s")
+}
+
+impl SurveyContext {
+    /// Does work unless the survey's time ends first.
+    pub async fn in_time<T>(
+        &self,
+        work: impl Future<Output = Result<T, CheckFailure>>,
+    ) -> Result<T, CheckFailure> {
+        let deadline = self.fresh.began + Duration::from_secs(self.survey.timeout_s);
+        timeout_at(deadline, work).await.unwrap_or_else(|_| Err(no_time()))
+    }
+
+    /// The revision that set a credential.
+    pub fn revision(&self, credential: &str) -> Option<u64> {
+        self.survey.logins.get(credential).map(|login| login.revision)
+    }
+}

@@ -1,0 +1,100 @@
+//! Committed entries on their way to the shell. A change of members waits until the disk knows that
+//! it is committed: who of two voters removes the other has nobody left to learn it from.
+
+use super::{Node, Output, storage};
+use crate::entry::{Entry, EntryKind};
+use crate::membership::raw_change;
+use raft::eraftpb;
+
+/// Up to where a log proves by itself that it is committed: a change of members is proposed when
+/// the one before is applied. A torn write may have kept both and not the commit index; who then
+/// campaigned among the members of before both could win beside the leader of today.
+pub(super) fn proven_commit(entries: &[Entry]) -> u64 {
+    let mut changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Conf);
+    changes.nth(1).map_or(0, |entry| entry.index)
+}
+
+impl Node {
+    /// Hands committed entries to the shell; a change of members once the newest group is durable,
+    /// which says that it is committed, and what follows it behind it.
+    pub(super) fn emit_committed(&mut self, committed: &[eraftpb::Entry]) {
+        if committed.is_empty() {
+            return;
+        }
+        let entries: Vec<_> = committed.iter().map(storage::from_raft).collect();
+        let waits = match committed.iter().any(storage::is_conf) {
+            true => self.unpersisted.back().map(|newest| newest.group),
+            false => self.held.back().map(|(group, _)| *group),
+        };
+        match waits {
+            Some(group) => self.held.push_back((group, entries)),
+            None => self.give(entries),
+        }
+    }
+
+    /// Hands out what waited for groups up to this one.
+    pub(super) fn release_held(&mut self, group: u64) {
+        while self.held.front().is_some_and(|(waits, _)| *waits <= group) {
+            if let Some((_, entries)) = self.held.pop_front() {
+                self.give(entries);
+            }
+        }
+    }
+
+    fn give(&mut self, entries: Vec<Entry>) {
+        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Conf) {
+            let change = raw_change(&entry.payload).expect("raft parsed it when it was proposed");
+            self.conf_waiting.insert(entry.index, change);
+        }
+        self.outputs.push(Output::Committed(entries));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::entry::{Entry, EntryKind};
+    use crate::membership::{Change, Membership};
+    use crate::node::test_network::{settings, start};
+    use crate::node::tests::{alone, payloads, propose, settle};
+    use crate::node::{Input, Node, Output};
+    use crate::recovery::Start;
+    use bytes::Bytes;
+    use protobuf::Message as _;
+
+    #[test]
+    fn a_change_of_members_proves_that_the_one_before_is_committed() {
+        let add = |index, member| {
+            let raw = Change::AddVoter(member).to_raft(Bytes::new());
+            let payload = raw.write_to_bytes().unwrap().into();
+            Entry { index, term: 1, kind: EntryKind::Conf, payload }
+        };
+        for (entries, commit) in [(vec![add(2, 4)], 1), (vec![add(2, 4), add(3, 5)], 2)] {
+            let begun = Start { entries, ..start(Membership::of_voters([1, 2, 3])) };
+            assert_eq!(Node::new(settings(1), begun).unwrap().status().commit, commit);
+        }
+    }
+
+    #[test]
+    fn what_follows_a_change_of_members_waits_for_that_alone() {
+        let mut node = alone();
+        settle(&mut node);
+        let group = |outputs: &[Output]| {
+            let group = outputs.iter().find_map(|one| match one {
+                Output::Persist(group) => Some(group.number),
+                _ => None,
+            });
+            group.unwrap_or_else(|| panic!("nothing is written: {outputs:?}"))
+        };
+        let add = Change::AddLearner(2);
+        let change =
+            node.step(Input::ProposeConf { ticket: 1, change: add, context: Bytes::new() });
+        let first = node.step(propose(2, "a"));
+        // The change is committed, and this group says so.
+        let said = group(&node.step(Input::Persisted { group: group(&change) }));
+        // More is under way all the time.
+        let more = node.step(propose(3, "b"));
+        assert!(payloads(&node.step(Input::Persisted { group: group(&first) })).is_empty());
+        assert!(group(&more) > said);
+        assert_eq!(payloads(&node.step(Input::Persisted { group: said })), ["a"]);
+    }
+}

@@ -1,0 +1,101 @@
+//! How often a leader speaks. Each message costs every member a wake-up, so what can travel
+//! together does.
+//!
+//! **Proposals go in rounds.** While one is on its way to a majority, a shell keeps what comes
+//! meanwhile, and hands it in as the next one: one message, one write and one sync for all of it.
+//!
+//! **A commit is told with the next entries.** If none follow soon, a shell asks for it to be told
+//! by itself. What a member was told is kept for each member: one that missed it is told again.
+
+use super::Node;
+use raft::eraftpb::{Message, MessageType};
+use raft::{ProgressState, StateRole};
+
+impl Node {
+    /// Whether proposals are to be handed in now.
+    pub fn accepts_proposals(&self) -> bool {
+        let log = &self.raw.raft.raft_log;
+        !self.leads() || log.committed >= self.round.min(log.last_index())
+    }
+
+    /// Members that have entries and were not told that those are committed.
+    pub fn untold(&self) -> impl Iterator<Item = u64> {
+        let raft = &self.raw.raft;
+        let leads = raft.state == StateRole::Leader;
+        let members = raft.prs().iter().filter(move |(id, _)| leads && **id != raft.id);
+        let lacks = members.filter(|(id, progress)| {
+            let told = self.told.get(*id).copied().unwrap_or(0);
+            let news = progress.matched.min(raft.raft_log.committed);
+            progress.state == ProgressState::Replicate && news > told
+        });
+        lacks.map(|(id, _)| *id)
+    }
+
+    /// Tells a member what is committed. One that takes nothing now learns of it with the next
+    /// heartbeat.
+    pub(super) fn send_commit(&mut self, to: u64) {
+        let raft = &mut self.raw.raft;
+        if raft.state == StateRole::Leader && raft.prs().get(to).is_some() {
+            self.told.insert(to, raft.raft_log.committed);
+            raft.send_append(to);
+        }
+    }
+
+    /// Notes what messages that leave tell of commits.
+    pub(super) fn record_sent_commits<'a>(&mut self, messages: impl Iterator<Item = &'a Message>) {
+        for message in messages {
+            let kind = message.get_msg_type();
+            if matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat) {
+                let told = self.told.entry(message.to).or_default();
+                *told = message.commit.max(*told);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::node::test_network::Bus;
+    use crate::node::tests::propose;
+    use crate::node::{Input, Output, Role};
+    use std::collections::VecDeque;
+
+    #[test]
+    fn a_round_ends_when_a_majority_has_it() {
+        let mut bus = Bus::new(&[1, 2, 3]);
+        let leader = bus.elect();
+        let follower = leader % 3 + 1;
+        assert!(bus.nodes[&leader].accepts_proposals());
+        assert!(bus.nodes[&follower].accepts_proposals(), "it refuses them at once");
+        let outputs = bus.nodes.get_mut(&leader).unwrap().step(propose(1, "a"));
+        assert!(!bus.nodes[&leader].accepts_proposals());
+        let mut queue = VecDeque::new();
+        outputs.iter().for_each(|output| bus.carry_out(leader, output, &mut queue));
+        bus.inputs(queue);
+        assert!(bus.nodes[&leader].accepts_proposals());
+    }
+
+    #[test]
+    fn every_member_is_told_of_a_commit_and_who_missed_it_again() {
+        let mut bus = Bus::new(&[1, 2, 3]);
+        let leader = bus.elect();
+        let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+        let untold = |bus: &Bus| {
+            let mut untold: Vec<u64> = bus.nodes[&leader].untold().collect();
+            untold.sort_unstable();
+            untold
+        };
+        assert!(untold(&bus).is_empty(), "heartbeats told it");
+        bus.input(leader, propose(1, "a"));
+        let has = |bus: &Bus, id: u64| bus.applied.get(&id).is_some_and(|list| !list.is_empty());
+        assert!(has(&bus, leader) && !has(&bus, others[0]), "nothing was said for that alone");
+        assert_eq!(untold(&bus), others);
+        bus.input(leader, Input::TellCommit { to: others[0] });
+        assert!(has(&bus, others[0]) && !has(&bus, others[1]));
+        assert_eq!(untold(&bus), [others[1]]);
+        bus.input(leader, propose(2, "b"));
+        assert_eq!(bus.applied[&others[1]], ["a"], "with the next entries");
+        let leads = |one: &Output| matches!(one, Output::Role(role) if role.role == Role::Leader);
+        assert!(!bus.answers(others[0]).iter().any(leads));
+    }
+}

@@ -1,0 +1,373 @@
+//! Collects facts about access for the audit trail, so that no attacker can fill it.
+//!
+//! This module owns the collection: at most one record per fact, source, user and denied job each
+//! 10 s, with a count; at most 100 sources a minute; the rest as one sum. It is pure: the times are
+//! arguments, and the daemon drains the records and proposes them. A name that cannot be a user's
+//! is not kept: people type passwords where the name belongs.
+
+use crate::local::certificate::is_user_name;
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_proto::{
+    record::{AuditRecord, FORMAT},
+    time::Time,
+};
+
+/// How long facts are counted into one record, in milliseconds.
+pub const WINDOW_MS: u64 = 10_000;
+/// Sources that get records of their own each minute.
+pub const SOURCES_MAX: usize = 100;
+/// Records that are open at once; a source that tries many names must not fill the memory.
+pub const OPEN_MAX: usize = 1000;
+/// Denied jobs and methods that get records of their own, for one user and source at once.
+const OBJECTS_MAX: usize = 32;
+/// Stands for the further ones.
+const OTHER_OBJECTS: &str = "other calls";
+/// The time over which sources are counted, in milliseconds.
+const MINUTE_MS: u64 = 60_000;
+/// Stands for the sources that get no records of their own.
+const OTHER_SOURCES: &str = "other sources";
+/// Characters that are kept of a source or object.
+const TEXT_CHARS_MAX: usize = 64;
+
+/// What happened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AuditKind {
+    /// Somebody logged in.
+    Login,
+    /// Somebody failed to.
+    LoginFailed,
+    /// Somebody asked for what he may not do.
+    Denied,
+    /// An auditor read the record of another user's job.
+    AuditorRead,
+}
+
+impl AuditKind {
+    /// The word in the record.
+    pub const fn name(self) -> &'static str {
+        match self {
+            AuditKind::Login => "login",
+            AuditKind::LoginFailed => "login_failed",
+            AuditKind::Denied => "denied",
+            AuditKind::AuditorRead => "auditor_read",
+        }
+    }
+}
+
+/// The fact, its source, its user, and what was denied.
+type Key = (AuditKind, String, Option<String>, Option<String>);
+
+/// What the node knows beside a fact.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AuditContext {
+    /// The last applied entry, if the cluster takes the first fact of a kind at once.
+    pub after: Option<u64>,
+    /// Whether the name is a user's. A flood from elsewhere must not hide attempts on a user.
+    pub is_user: bool,
+}
+
+struct OpenRecord {
+    after: Option<u64>,
+    since_ms: u64,
+    time: Time,
+    object: Option<String>,
+    count: u64,
+    /// Of failed logins: whether a login has followed them.
+    is_followed: bool,
+}
+
+/// Facts that wait to become records.
+#[derive(Default)]
+pub struct AuditBuffer {
+    open: BTreeMap<Key, OpenRecord>,
+    /// Sources with records of their own in this minute.
+    sources: BTreeSet<String>,
+    minute_since_ms: u64,
+    /// What got no record of its own: how many, and time and applied entry of the first.
+    rest: Option<(u64, Time, Option<u64>)>,
+}
+
+impl AuditBuffer {
+    /// Takes a fact. `object` is what was asked for; each denied one has its own record, and of
+    /// other facts the first one is kept. With `after` the first of its kind comes back as a
+    /// record, and only what follows is counted.
+    ///
+    /// `now_ms` is monotonic, `time` is what the record shows. The source is an address, with or
+    /// without port (a port would make each connection a source of its own), or `unix:…`.
+    pub fn add(
+        &mut self,
+        fact: AuditKind,
+        user: &str,
+        source: &str,
+        object: Option<&str>,
+        (now_ms, time): (u64, Time),
+        AuditContext { after, is_user }: AuditContext,
+    ) -> Option<AuditRecord> {
+        let user = is_user_name(user).then(|| user.to_owned());
+        let mut key = (fact, without_port(source), user, None);
+        let mut object = object.map(shortened);
+        if fact == AuditKind::Denied {
+            if self.has_too_many_objects(&key, object.as_ref()) {
+                object = Some(OTHER_OBJECTS.to_owned());
+            }
+            key.3.clone_from(&object);
+        }
+        if !self.open.contains_key(&key) && !self.admits(&key.1, now_ms) {
+            if !is_user {
+                let (count, ..) = self.rest.get_or_insert((0, time, after));
+                *count = count.saturating_add(1);
+                return None;
+            }
+            OTHER_SOURCES.clone_into(&mut key.1);
+            key.3 = None;
+        }
+        if let Some(open) = self.open.get_mut(&key) {
+            if open.count == 0 {
+                (open.time, open.after) = (time, after);
+            }
+            open.count = open.count.saturating_add(1);
+            return None;
+        }
+        let open =
+            OpenRecord { after, since_ms: now_ms, time, object, count: 1, is_followed: false };
+        let first = after.map(|_| record(&key, &open));
+        self.open.insert(key, OpenRecord { count: u64::from(first.is_none()), ..open });
+        first
+    }
+
+    fn has_too_many_objects(&self, first: &Key, object: Option<&String>) -> bool {
+        let is_alike = |key: &&Key| (key.0, &key.1, &key.2) == (first.0, &first.1, &first.2);
+        let open = self.open.range(first..).map(|(key, _)| key).take_while(is_alike);
+        let objects: Vec<_> = open.map(|key| key.3.as_ref()).collect();
+        objects.len() >= OBJECTS_MAX && !objects.contains(&object)
+    }
+
+    /// The failed logins that are counted and not yet told, if a login is the first to follow them.
+    /// That is so once in 10 s, so that alternating the two floods nothing.
+    pub fn end_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
+        if self.open.is_empty() {
+            return None;
+        }
+        let key = (AuditKind::LoginFailed, without_port(source), Some(user.to_owned()), None);
+        let open = self.open.get_mut(&key).filter(|open| !open.is_followed)?;
+        open.is_followed = true;
+        let counted = (open.count > 0).then(|| record(&key, open));
+        open.count = 0;
+        Some(counted.into_iter().collect())
+    }
+
+    /// Ends a count before its time, so that the next such fact is a first one.
+    pub fn close(&mut self, fact: AuditKind, user: &str, source: &str) -> Vec<AuditRecord> {
+        let key = (fact, without_port(source), Some(user.to_owned()), None);
+        let counted = self.open.remove(&key).filter(|open| open.count > 0);
+        counted.map(|open| record(&key, &open)).into_iter().collect()
+    }
+
+    /// Whether a source gets one more record of its own.
+    fn admits(&mut self, source: &str, now_ms: u64) -> bool {
+        if now_ms.saturating_sub(self.minute_since_ms) >= MINUTE_MS {
+            self.minute_since_ms = now_ms;
+            self.sources.clear();
+        }
+        let has_room = self.sources.contains(source) || self.sources.len() < SOURCES_MAX;
+        let is_admitted = has_room && self.open.len() < OPEN_MAX;
+        self.sources.extend(is_admitted.then(|| source.to_owned()));
+        is_admitted
+    }
+
+    /// The records that are complete: their 10 s are over. The sum comes once a minute.
+    pub fn drain(&mut self, now_ms: u64) -> Vec<AuditRecord> {
+        let is_over = |since_ms: u64, span_ms: u64| now_ms.saturating_sub(since_ms) >= span_ms;
+        let sum_is_due = is_over(self.minute_since_ms, MINUTE_MS);
+        self.take(|open| is_over(open.since_ms, WINDOW_MS), sum_is_due)
+    }
+
+    /// All records, complete or not: the daemon stops.
+    pub fn drain_all(&mut self) -> Vec<AuditRecord> {
+        self.take(|_| true, true)
+    }
+
+    fn take(
+        &mut self,
+        is_complete: impl Fn(&OpenRecord) -> bool,
+        with_rest: bool,
+    ) -> Vec<AuditRecord> {
+        let complete = self.open.extract_if(.., |_, open| is_complete(open));
+        let repeated = complete.filter(|(_, open)| open.count > 0);
+        let mut records: Vec<AuditRecord> =
+            repeated.map(|(key, open)| record(&key, &open)).collect();
+        if let Some((count, time, after)) = self.rest.take_if(|_| with_rest) {
+            let audit = "suppressed".to_owned();
+            let sum =
+                AuditRecord { format: FORMAT, after, audit, count, time, ..AuditRecord::default() };
+            records.push(sum);
+        }
+        records.sort_by_key(|record| record.time);
+        records
+    }
+}
+
+fn record((fact, source, user, _): &Key, open: &OpenRecord) -> AuditRecord {
+    AuditRecord {
+        format: FORMAT,
+        audit: fact.name().to_owned(),
+        user: user.clone(),
+        source: Some(source.clone()),
+        object: open.object.clone(),
+        after: open.after,
+        count: open.count,
+        time: open.time,
+        ..AuditRecord::default()
+    }
+}
+
+fn without_port(source: &str) -> String {
+    match source.parse::<std::net::SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().to_string(),
+        Err(_) => shortened(source),
+    }
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT_ONCE: AuditContext = AuditContext { after: Some(7), is_user: true };
+
+    fn fail(collection: &mut AuditBuffer, user: &str, source: &str, now_ms: u64) {
+        let time = Time(i64::try_from(now_ms).expect("small"));
+        collection.add(
+            AuditKind::LoginFailed,
+            user,
+            source,
+            None,
+            (now_ms, time),
+            AuditContext::default(),
+        );
+    }
+
+    fn shown(records: &[AuditRecord]) -> Vec<(&str, Option<&str>, u64)> {
+        records.iter().map(|r| (r.audit.as_str(), r.user.as_deref(), r.count)).collect()
+    }
+
+    #[test]
+    fn one_record_per_user_and_source_in_ten_seconds_with_a_count() {
+        let mut collection = AuditBuffer::default();
+        for n in 0..500 {
+            fail(&mut collection, "admin", &format!("10.0.0.7:{}", 1000 + n), n);
+        }
+        fail(&mut collection, "alice", "10.0.0.7:1", 600);
+        let (object, at) = (Some("user_create"), (700, Time(700)));
+        collection.add(
+            AuditKind::Denied,
+            "admin",
+            "10.0.0.7:1",
+            object,
+            at,
+            AuditContext::default(),
+        );
+        assert!(collection.drain(9_999).is_empty());
+        let records = collection.drain(10_000);
+        assert_eq!(shown(&records), [("login_failed", Some("admin"), 500)]);
+        assert_eq!((records[0].source.as_deref(), records[0].time), (Some("10.0.0.7"), Time(0)));
+        let records = collection.drain(10_700);
+        let expected = [("login_failed", Some("alice"), 1), ("denied", Some("admin"), 1)];
+        assert_eq!(shown(&records), expected);
+        assert_eq!(records[1].object.as_deref(), Some("user_create"));
+        fail(&mut collection, "admin", "10.0.0.7:1", 10_800);
+        assert_eq!(shown(&collection.drain_all()), [("login_failed", Some("admin"), 1)]);
+    }
+
+    #[test]
+    fn the_first_can_be_told_at_once_and_the_others_are_counted() {
+        let mut collection = AuditBuffer::default();
+        let mut failed = |now_ms| {
+            let at = (now_ms, Time(now_ms as i64));
+            collection.add(AuditKind::LoginFailed, "root", "10.0.0.7:1", None, at, AT_ONCE)
+        };
+        assert_eq!(failed(5).map(|first| (first.count, first.time)), Some((1, Time(5))));
+        assert!((6..42).all(|now_ms| failed(now_ms).is_none()));
+        let rest = collection.drain(20_000);
+        assert_eq!((rest.len(), rest[0].count, rest[0].time), (1, 36, Time(6)));
+        collection.add(AuditKind::Login, "root", "10.0.0.7:1", None, (20_000, Time(0)), AT_ONCE);
+        assert!(collection.drain_all().is_empty(), "it was told");
+    }
+
+    #[test]
+    fn of_many_sources_a_hundred_a_minute_have_records_and_the_rest_is_one_sum() {
+        let mut collection = AuditBuffer::default();
+        let mut records = Vec::new();
+        for second in 0..60_u64 {
+            for n in 0..50_u64 {
+                let source = format!("10.1.{second}.{n}:7");
+                fail(&mut collection, "admin", &source, second * 1000 + n);
+            }
+            records.extend(collection.drain(second * 1000 + 999));
+        }
+        records.extend(collection.drain(60_000));
+        assert_eq!(records.len(), 101);
+        assert_eq!(records.iter().map(|record| record.count).sum::<u64>(), 3000);
+        assert_eq!(shown(&records[100..]), [("suppressed", None, 2900)]);
+        fail(&mut collection, "admin", "10.2.0.1:7", 60_001);
+        assert_eq!(collection.drain_all()[0].audit, "login_failed", "a new minute, a new hundred");
+    }
+
+    #[test]
+    fn one_source_with_many_names_is_bounded_too() {
+        let mut collection = AuditBuffer::default();
+        for n in 0..5000 {
+            fail(&mut collection, &format!("user{n}"), "10.0.0.7:1", 0);
+        }
+        let records = collection.drain_all();
+        assert_eq!(records.len(), OPEN_MAX + 1);
+        assert_eq!(records.iter().map(|record| record.count).sum::<u64>(), 5000);
+    }
+
+    #[test]
+    fn each_denied_job_has_its_own_record_up_to_a_limit() {
+        let mut collection = AuditBuffer::default();
+        let mut denied = |job: &str| {
+            let first =
+                collection.add(AuditKind::Denied, "eve", "a:1", Some(job), (0, Time(0)), AT_ONCE);
+            first.and_then(|record| record.object)
+        };
+        assert_eq!(denied("config_set").as_deref(), Some("config_set"));
+        assert_eq!(denied("user_delete").as_deref(), Some("user_delete"));
+        assert_eq!(denied("config_set"), None, "it is counted");
+        let told: Vec<String> = (0..5000).filter_map(|n| denied(&format!("job{n}"))).collect();
+        assert_eq!(told.len(), OBJECTS_MAX - 2 + 1);
+        assert_eq!(told.last().map(String::as_str), Some(OTHER_OBJECTS));
+    }
+
+    #[test]
+    fn one_login_in_ten_seconds_ends_the_failures_before_it() {
+        let mut collection = AuditBuffer::default();
+        assert!(collection.end_failures("root", "10.0.0.7:2").is_none());
+        for _ in 0..3 {
+            collection.add(
+                AuditKind::LoginFailed,
+                "root",
+                "10.0.0.7:1",
+                None,
+                (0, Time(0)),
+                AT_ONCE,
+            );
+        }
+        let counted = collection.end_failures("root", "10.0.0.7:2").expect("there were failures");
+        assert_eq!(shown(&counted), [("login_failed", Some("root"), 2)]);
+        assert!(collection.end_failures("root", "10.0.0.7:2").is_none());
+        assert!(collection.drain_all().is_empty());
+    }
+
+    #[test]
+    fn what_cannot_be_a_name_is_not_kept() {
+        let mut collection = AuditBuffer::default();
+        fail(&mut collection, "Hunter2!", "10.0.0.7:1", 0);
+        fail(&mut collection, "", "10.0.0.7:1", 0);
+        assert_eq!(shown(&collection.drain_all()), [("login_failed", None, 2)]);
+    }
+}

@@ -1,0 +1,287 @@
+//! Node certificates renew themselves: at two thirds of its life, or when the node has moved to a
+//! host that it does not name, a node asks the master for another one, with the key that it has,
+//! and goes over to it without a restart.
+//!
+//! Peers know each other by the hash of that key, so a node whose certificate has expired still
+//! reaches the master and is renewed too. The master signs with the key of the authority, which
+//! every voter has; a sole voter so renews itself. What is written and served here is this node's.
+
+use crate::background::certificates::serving;
+use crate::cluster::Cluster;
+use crate::cluster::address_of;
+use crate::cluster::peer::PeerTlsError;
+use crate::cluster::rpc::{self, RemoteError};
+use crate::engine::Engine;
+use crate::local::ca::{self, Authority, CaError};
+use crate::local::certificate::{Holder, Summary, summaries_from_pem};
+use crate::local::clock::wall_now;
+use crate::local::identity::{self, Identity};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::member::RaftId;
+use tiebeam_proto::report;
+use tiebeam_proto::time::Time;
+
+/// How often the certificate is looked at.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// Pause after a renewal that failed.
+const AGAIN: Duration = Duration::from_secs(30);
+/// Pause while there may be no master yet, and how often that is believed.
+const AT_THE_START: Duration = Duration::from_secs(1);
+const TRIES_AT_THE_START: u32 = 30;
+/// Warnings are logged every so many looks: once a day.
+const WARN_EVERY: u32 = 2880;
+/// Hosts beside the address that a certificate is made out to.
+const HOSTS_MAX: usize = 8;
+
+/// What a node asks for.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RenewalRequest {
+    /// A certificate request (PEM), which proves that it has the key.
+    pub request: String,
+    /// Hosts, without port, that the certificate is to be valid for beside its address.
+    #[serde(default)]
+    pub hosts: Vec<String>,
+}
+
+/// Why a certificate was not renewed.
+#[derive(Debug, thiserror::Error)]
+pub enum RenewalError {
+    /// A certificate or key cannot be read, made or written.
+    #[error("a certificate cannot be made or kept")]
+    Certificate(#[source] CaError),
+    /// The one that is there, or the new one, cannot be read.
+    #[error("the {0} certificate is none of this node")]
+    Foreign(&'static str),
+    /// This node does not have the key of the authority.
+    #[error("this node does not have the authority's key yet")]
+    NoAuthority,
+    /// It is asked for by somebody whom State does not know with that key.
+    #[error("the request is not by the member's own key")]
+    NotAMember,
+    /// Dates would be made from a wall clock that is not believed.
+    #[error("the wall clock of this node is suspect: put it right, or accept it with clock_accept")]
+    Clock,
+    /// The wall clock shows a time at which there was no authority yet.
+    #[error("the wall clock is behind: the cluster's authority begins at {0}; put it right")]
+    Behind(Time),
+    /// The master gave none.
+    #[error("the master was asked in vain")]
+    Remote(#[source] RemoteError),
+    /// Peers cannot be shown the new one.
+    #[error("the new certificate cannot be used")]
+    Peers(#[source] PeerTlsError),
+}
+
+/// Renews this node's certificate whenever it is due, and warns of every one that ends soon.
+pub async fn run(engine: Arc<Engine>) {
+    let (mut looks, mut failed) = (0_u32, 0_u32);
+    loop {
+        let pause = match renew_if_due(&engine).await {
+            Ok(()) => {
+                warn(&engine, looks);
+                looks = looks.wrapping_add(1);
+                failed = 0;
+                POLL_INTERVAL
+            }
+            Err(error) => {
+                let why = report::chain(&error);
+                failed += 1;
+                if failed < TRIES_AT_THE_START {
+                    tracing::debug!(why, "the node's certificate is not renewed yet");
+                    AT_THE_START
+                } else {
+                    tracing::warn!(why, "the node's certificate is not renewed");
+                    AGAIN
+                }
+            }
+        };
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+fn warn(engine: &Engine, looks: u32) {
+    if looks.is_multiple_of(WARN_EVERY) {
+        for warning in serving::warnings(engine) {
+            tracing::warn!("{warning}");
+        }
+    }
+}
+
+fn first_of(pem: &str, which: &'static str) -> Result<Summary, RenewalError> {
+    let all = summaries_from_pem(pem).map_err(|_| RenewalError::Foreign(which))?;
+    all.into_iter().next().ok_or(RenewalError::Foreign(which))
+}
+
+/// The hosts by which this node is reached, by its own settings and by the configuration.
+fn hosts(engine: &Engine) -> Vec<String> {
+    let mut hosts = engine.settings.load().hosts();
+    let address = address_of(&engine.applied.state(), engine.identity.raft_id());
+    let host = address.as_deref().and_then(crate::local::settings::host_and_port);
+    hosts.extend(host.map(|(host, _)| host.to_owned()));
+    hosts
+}
+
+/// Whether one of these hosts is not in the certificate: clients would refuse it there.
+fn lacks_host(certificate: &Summary, hosts: &[String]) -> bool {
+    hosts.iter().any(|host| {
+        let name = match host.parse::<IpAddr>() {
+            // "All addresses" is in no certificate.
+            Ok(address) if address.is_unspecified() => return false,
+            Ok(address) => format!("IP:{address}"),
+            Err(_) => format!("DNS:{host}"),
+        };
+        !certificate.sans.iter().any(|san| san.eq_ignore_ascii_case(&name))
+    })
+}
+
+async fn renew_if_due(engine: &Engine) -> Result<(), RenewalError> {
+    let read = |name| ca::read_certificate(&engine.data, name).map_err(RenewalError::Certificate);
+    let old = first_of(&read(ca::NODE_CERTIFICATE)?, "present")?;
+    let hosts = hosts(engine);
+    if !ca::is_renewal_due(&old, wall_now()) && !lacks_host(&old, &hosts) {
+        return Ok(());
+    }
+    check_clock(engine)?;
+    let key = &engine.keys.node_key;
+    let request = RenewalRequest {
+        request: ca::certificate_request(key).map_err(RenewalError::Certificate)?,
+        hosts,
+    };
+    let pem = match engine.is_master() {
+        true => issue(engine, engine.identity.raft_id(), &request)?,
+        false => {
+            let told = certificate_of_master(&engine.cluster, &request).await;
+            String::from_utf8_lossy(&told.map_err(RenewalError::Remote)?).into_owned()
+        }
+    };
+    let new = first_of(&pem, "new")?;
+    let Identity { cluster_id, node_id, incarnation, .. } = &engine.identity;
+    let own = Holder::Node { node_id: *node_id, incarnation: *incarnation };
+    if new.key_hash != old.key_hash || new.holder(cluster_id) != own {
+        return Err(RenewalError::Foreign("new"));
+    }
+    let authority = read(ca::CA_CERTIFICATE)?;
+    engine.peer_tls.replace(&pem, key, &authority).map_err(RenewalError::Peers)?;
+    ca::write_certificate(&engine.data, ca::NODE_CERTIFICATE, &pem)
+        .map_err(RenewalError::Certificate)?;
+    serving::refresh(engine);
+    tracing::info!(until = %new.not_after, before = %old.not_after, "certificate renewed");
+    Ok(())
+}
+
+fn check_clock(engine: &Engine) -> Result<(), RenewalError> {
+    match engine.cluster.clocks.is_suspect(&engine.applied.state()) {
+        true => Err(RenewalError::Clock),
+        false => Ok(()),
+    }
+}
+
+/// Nothing is signed before the authority began. A clock that shows such a time is behind, as after
+/// a start without a battery, and the certificate would be over as soon as it is right.
+fn check_begun(authority: &Summary, now: Time) -> Result<(), RenewalError> {
+    match now < authority.not_before {
+        true => Err(RenewalError::Behind(authority.not_before)),
+        false => Ok(()),
+    }
+}
+
+/// A certificate for a member, signed here, for its own hosts and the configured one. The master
+/// alone signs, so one place compares the member's key with State.
+///
+/// # Errors
+/// [`RenewalError`]: this node cannot sign, or the key is not the one that State knows.
+pub fn issue(
+    engine: &Engine,
+    raft_id: u64,
+    request: &RenewalRequest,
+) -> Result<String, RenewalError> {
+    check_clock(engine)?;
+    let (public_key, key_hash) =
+        ca::requested_key(&request.request).map_err(RenewalError::Certificate)?;
+    let state = engine.applied.state();
+    let (node, _) = state
+        .member_of(raft_id)
+        .filter(|(_, member)| is_same_key(&member.key_hash, &key_hash))
+        .ok_or(RenewalError::NotAMember)?;
+    let entry = state.config.value(&State::node_path(node)).unwrap_or_default();
+    let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
+    let node = Identity {
+        format: identity::FORMAT,
+        cluster_id: state.cluster.id.clone(),
+        node_id: node,
+        incarnation: u32::from(RaftId(raft_id).incarnation()),
+        name: text("name"),
+    };
+    let mut hosts: Vec<String> = request.hosts.iter().take(HOSTS_MAX).cloned().collect();
+    let address = text("address");
+    hosts.extend(crate::local::settings::host_and_port(&address).map(|(host, _)| host.to_owned()));
+    let key = engine.keys.authority_key().ok_or(RenewalError::NoAuthority)?;
+    let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
+    let (ca, now) = (ca.map_err(RenewalError::Certificate)?, wall_now());
+    check_begun(&first_of(&ca, "authority's")?, now)?;
+    let authority = Authority::new(&ca, key).map_err(RenewalError::Certificate)?;
+    authority.issue_node(&public_key, &node, &hosts, now).map_err(RenewalError::Certificate)
+}
+
+/// Hashes of keys are kept with and without the name of the function.
+fn is_same_key(one: &str, other: &str) -> bool {
+    let hex = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_owned();
+    hex(one) == hex(other)
+}
+
+/// When certificates end, in seconds since 1970, for `/metrics`: name, and 0 if there is none.
+pub fn ends(engine: &Engine) -> [(&'static str, u64); 3] {
+    let facts = serving::facts(engine);
+    let end = |name: &str| {
+        let text = facts[name]["not_after"].clone();
+        let time = match text {
+            Value::String(text) => Time::parse(&text),
+            _ => None,
+        };
+        time.and_then(|time| u64::try_from(time.0 / 1_000_000).ok()).unwrap_or(0)
+    };
+    [("node", end("node")), ("clients", end("clients")), ("authority", end("authority"))]
+}
+
+/// A certificate for this node, signed by the cluster's authority.
+async fn certificate_of_master(
+    cluster: &Cluster,
+    request: &RenewalRequest,
+) -> Result<Bytes, RemoteError> {
+    let master = cluster.master_elsewhere().ok_or(RemoteError::Nobody)?;
+    let body = serde_json::to_vec(request).unwrap_or_default();
+    let sent = rpc::post("/certificate".to_owned(), body);
+    cluster.request_peer(master, sent, rpc::ANSWER_WAIT).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local::ca::tests::{NOW, Pki};
+
+    /// A node that started with such a clock took a certificate that was over once it was right.
+    #[test]
+    fn a_clock_from_before_the_authority_signs_nothing() {
+        let authority = first_of(&Pki::new().ca, "authority's").expect("it is read");
+        assert!(check_begun(&authority, NOW).is_ok());
+        let found = check_begun(&authority, Time(authority.not_before.0 - 1_000_000));
+        assert!(matches!(found, Err(RenewalError::Behind(begin)) if begin == authority.not_before));
+    }
+
+    #[test]
+    fn a_node_that_moved_needs_a_certificate_for_its_new_address() {
+        let certificate = first_of(&Pki::new().node_certificate(), "present").expect("it is read");
+        let lacks = |hosts: [&str; 3]| lacks_host(&certificate, &hosts.map(str::to_owned));
+        assert!(!lacks(["0.0.0.0", "0:0::1", "N11.example"]) && !lacks(["127.0.0.11"; 3]));
+        assert!(lacks(["127.0.0.11", "10.0.0.12", "::1"]) && lacks(["n12.example"; 3]));
+    }
+}

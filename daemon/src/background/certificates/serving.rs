@@ -1,0 +1,385 @@
+//! The certificates in use, the check of a new one, and the switch to it.
+//!
+//! State says which certificate clients are to see; this module makes the node serve it, without
+//! dropping a connection, as soon as the change is applied here.
+
+use crate::engine::Engine;
+use crate::local::ca;
+use crate::local::certificate::{self, Anchor, CertError, Summary};
+use crate::local::keys::{KeyError, Keys};
+use crate::local::secret::Secret;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::sync::Arc;
+use tiebeam_core::path::path;
+use tiebeam_core::{State, settings, tree};
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::world::{CertificateInput, CheckedCertificate};
+use tiebeam_proto::report;
+use tiebeamd_front::tls::{ClientCertificates, TlsState};
+
+/// Days before an expiry at which warnings begin.
+const WARN_DAYS: i64 = 30;
+
+/// Why certificates could not be put into force.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificatesError {
+    /// A file could not be read.
+    #[error("the node's certificates cannot be read")]
+    Read(#[source] ca::CaError),
+    /// The stored private key cannot be opened with this node's keys.
+    #[error("the private key of the certificate in ssl cannot be opened")]
+    Open(#[source] crate::local::keys::KeyError),
+    /// TLS does not take them.
+    #[error("the certificates cannot be served")]
+    Serve(#[source] tiebeamd_front::tls::TlsError),
+    /// A stored certificate or key is not one.
+    #[error("a certificate or key is malformed")]
+    Malformed(#[source] CertError),
+}
+
+/// What clients are to see, as State and the data folder have it.
+pub struct Serving {
+    /// The chain, PEM.
+    pub chain: String,
+    /// Its key, PEM.
+    pub key: Secret<String>,
+    /// Authorities of client certificates, PEM.
+    pub client_authorities: String,
+    /// Whether clients are asked for one.
+    pub mode: ClientCertificates,
+}
+
+/// What is to be served under `state`.
+///
+/// # Errors
+/// A file or the stored key cannot be read.
+pub fn serving(data: &Path, keys: &Keys, state: &State) -> Result<Serving, CertificatesError> {
+    let text = |name: &str| {
+        state.config.value(&path(&["ssl", name])).and_then(|v| v.as_str().map(str::to_owned))
+    };
+    let own = |name: &str| ca::read_certificate(data, name).map_err(CertificatesError::Read);
+    let authority = own(ca::CA_CERTIFICATE)?;
+    let sealed = state.config.get(&path(&["ssl", "key"])).map(|node| node.to_sealed_value());
+    let key = match sealed.as_ref().and_then(tree::sealed_text).map(|text| open_key(keys, text)) {
+        // A node that was away starts all the same, or it would never fetch the key.
+        Some(Err(CertificatesError::Open(KeyError::UnknownKey(number)))) => {
+            let shown = "the node's own certificate is shown";
+            tracing::warn!(number, "the cluster key of the certificate in ssl is missing: {shown}");
+            None
+        }
+        opened => opened.transpose()?,
+    };
+    let (chain, key) = match (text("certificate"), key) {
+        (Some(chain), Some(key)) => (chain, key),
+        _ => {
+            let chain = format!("{}{authority}", own(ca::NODE_CERTIFICATE)?);
+            (chain, Secret::new(keys.node_key.expose().clone()))
+        }
+    };
+    let client_authorities = match text("authority") {
+        Some(more) => format!("{authority}{more}"),
+        None => authority,
+    };
+    let mode = match settings::word(&state.config, "ssl", "cert_verify").as_str() {
+        "required" => ClientCertificates::Required,
+        "optional" => ClientCertificates::Optional,
+        _ => ClientCertificates::None,
+    };
+    Ok(Serving { chain, key, client_authorities, mode })
+}
+
+fn open_key(keys: &Keys, sealed: &str) -> Result<Secret<String>, CertificatesError> {
+    let opened = keys.cluster.open(sealed).map_err(CertificatesError::Open)?;
+    // What was sealed is canonical JSON: a text with quotes.
+    let text: String = serde_json::from_slice(opened.expose()).unwrap_or_default();
+    Ok(Secret::new(text))
+}
+
+/// What rustls takes.
+type Parts = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
+
+fn parts(serving: &Serving) -> Result<Parts, CertificatesError> {
+    let chain = certificate::chain_from_pem(&serving.chain, "cert");
+    let authorities = certificate::chain_from_pem(&serving.client_authorities, "ca");
+    let key = certificate::private_key(&serving.key).map_err(CertificatesError::Malformed)?;
+    Ok((
+        chain.map_err(CertificatesError::Malformed)?,
+        key,
+        authorities.map_err(CertificatesError::Malformed)?,
+    ))
+}
+
+/// TLS for `state`.
+///
+/// # Errors
+/// See [`CertificatesError`].
+pub fn tls(data: &Path, keys: &Keys, state: &State) -> Result<Arc<TlsState>, CertificatesError> {
+    let serving = serving(data, keys, state)?;
+    let (chain, key, authorities) = parts(&serving)?;
+    let made = TlsState::new(chain, key, &authorities, serving.mode);
+    let made = made.map_err(CertificatesError::Serve)?;
+    serve_joining(data, keys, &made)?;
+    Ok(Arc::new(made))
+}
+
+/// To nodes that join, the node's own certificate is shown, with the authority that issued it.
+fn serve_joining(data: &Path, keys: &Keys, tls: &TlsState) -> Result<(), CertificatesError> {
+    let own = |name: &str| ca::read_certificate(data, name).map_err(CertificatesError::Read);
+    let authority = own(ca::CA_CERTIFICATE)?;
+    let own = Serving {
+        chain: format!("{}{authority}", own(ca::NODE_CERTIFICATE)?),
+        key: Secret::new(keys.node_key.expose().clone()),
+        client_authorities: authority,
+        mode: ClientCertificates::None,
+    };
+    let (chain, key, _) = parts(&own)?;
+    tls.serve_joining(chain, key).map_err(CertificatesError::Serve)
+}
+
+fn switch(engine: &Engine, state: &State) -> Result<(), CertificatesError> {
+    let serving = serving(&engine.data, &engine.keys, state)?;
+    let (chain, key, authorities) = parts(&serving)?;
+    let replaced = engine.tls.replace(chain, key, &authorities, serving.mode);
+    replaced.map_err(CertificatesError::Serve)?;
+    serve_joining(&engine.data, &engine.keys, &engine.tls)
+}
+
+/// Serves what the newest State and the files say: a certificate or a key is another one now.
+pub fn refresh(engine: &Engine) {
+    if let Err(error) = switch(engine, &engine.applied.state()) {
+        tracing::error!(error = %report::chain(&error), "certificates not switched");
+    }
+}
+
+/// The revision of the section `ssl`.
+fn ssl_revision(state: &State) -> Option<u64> {
+    state.config.revision_at(&path(&["ssl"]))
+}
+
+/// Serves what the newest State says, and gives the revision of its section `ssl`. For the start:
+/// the snapshot, with which [`tls`] was made, may be older than the log.
+///
+/// # Errors
+/// See [`CertificatesError`].
+pub fn catch_up(engine: &Engine) -> Result<Option<u64>, CertificatesError> {
+    let state = engine.applied.state();
+    switch(engine, &state)?;
+    Ok(ssl_revision(&state))
+}
+
+/// Follows the section `ssl` of State, of which `served` is in force, and serves what it says,
+/// until the node stops.
+pub async fn follow(engine: Arc<Engine>, mut served: Option<u64>) {
+    let mut changes = engine.applied.follow_cluster();
+    loop {
+        let state = engine.applied.state();
+        let newest = ssl_revision(&state);
+        if newest != served {
+            served = newest;
+            match switch(&engine, &state) {
+                Ok(()) => tracing::info!(revision = state.revision, "serving other certificates"),
+                Err(error) => {
+                    let error = report::chain(&error);
+                    tracing::error!(%error, "certificates not switched");
+                }
+            }
+        }
+        tokio::select! {
+            _ = changes.changed() => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// What whoever puts a certificate of another authority before clients is told.
+const FOREIGN: &str = "clients that trust only the cluster's ca.crt refuse this certificate: give \
+                       them its authority";
+
+/// Checks a certificate that somebody wants served.
+///
+/// # Errors
+/// What is wrong, naming the parameter.
+pub fn check(engine: &Engine, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+    let key = Secret::new(offer.key.clone());
+    let now = crate::local::clock::wall_now();
+    let (names, force) = (&offer.names, offer.force);
+    let refused = |error: CertError| {
+        let text = format!("`{}`: {}", error.field(), report::chain(&error));
+        JobError::Failed(match error {
+            CertError::Issuer { .. } => format!(
+                "{text}; put the whole chain into `cert` (fullchain.pem), or its authority into \
+                 `ca`; without `verify_cert` it is taken, with a warning"
+            ),
+            _ => text,
+        })
+    };
+    let chain = certificate::served_chain(&offer.cert, offer.ca.as_deref()).map_err(refused)?;
+    let check =
+        |anchor| certificate::check_server_certificate(&key, &chain, anchor, names, force, now);
+    let anchor = match (offer.verify, &offer.ca) {
+        (Some(false), _) => Anchor::Unchecked,
+        (_, Some(ca)) => Anchor::Authority(ca),
+        (_, None) => Anchor::Last,
+    };
+    let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
+    let of_own = own_ca.as_deref().map(|ca| check(Anchor::Authority(ca)));
+    let is_own = matches!(of_own, Some(Ok(_)));
+    let summary = match check(anchor) {
+        Err(CertError::Issuer { .. }) if is_own || offer.verify.is_none() => {
+            check(Anchor::Unchecked)
+        }
+        checked => checked,
+    };
+    let summary = summary.map_err(refused)?;
+    let mut warnings = Vec::new();
+    if !is_own {
+        warnings.push(FOREIGN.to_owned());
+    }
+    warnings.extend(missing_issuer(engine, &chain, offer.ca.as_deref()));
+    Ok(CheckedCertificate { facts: describe(&summary), warnings, chain })
+}
+
+/// The warning for a certificate that comes without its issuer's. Clients have the cluster's CA
+/// certificate, so a certificate of that CA needs none.
+fn missing_issuer(engine: &Engine, chain: &str, authority: Option<&str>) -> Option<String> {
+    let certificates = certificate::summaries_from_pem(chain).ok()?;
+    let [leaf] = &certificates[..] else { return None };
+    let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
+    let is_own = own_ca.as_deref().and_then(first_of).is_some_and(|ca| ca.subject == leaf.issuer);
+    if authority.is_some() || leaf.signed_itself() || is_own {
+        return None;
+    }
+    Some(format!(
+        "the certificate `clients` was issued by {}, whose certificate is not in the chain: only \
+         clients that trust this issuer directly accept it; run cert_update with the whole chain \
+         in `cert`, or with the issuer in `ca`",
+        leaf.issuer
+    ))
+}
+
+fn describe(summary: &Summary) -> Value {
+    json!({
+        "subject": summary.subject,
+        "issuer": summary.issuer,
+        "names": summary.sans,
+        "not_before": summary.not_before,
+        "not_after": summary.not_after,
+        "fingerprint": summary.fingerprint,
+    })
+}
+
+fn first_of(pem: &str) -> Option<Summary> {
+    certificate::summaries_from_pem(pem).ok()?.into_iter().next()
+}
+
+/// The certificates in use, without keys.
+pub fn facts(engine: &Engine) -> Value {
+    let state = engine.applied.state();
+    let read = |name: &str| {
+        let pem = ca::read_certificate(&engine.data, name).ok()?;
+        first_of(&pem).as_ref().map(describe)
+    };
+    let own = state.config.value(&path(&["ssl", "certificate"]));
+    let own = own.as_ref().and_then(|pem| first_of(pem.as_str()?));
+    let node = read(ca::NODE_CERTIFICATE);
+    json!({
+        "clients": own.as_ref().map(describe).or_else(|| node.clone()),
+        "node": node,
+        "authority": read(ca::CA_CERTIFICATE),
+        "cert_verify": settings::word(&state.config, "ssl", "cert_verify"),
+    })
+}
+
+/// Warnings of certificates that end soon, lack their issuer, or do not cover all members.
+pub fn warnings(engine: &Engine) -> Vec<String> {
+    let all = facts(engine);
+    let now = crate::local::clock::wall_now();
+    let state = engine.applied.state();
+    let stored = |name| state.config.at(&["ssl"]).and_then(|ssl| ssl.text(name));
+    let has_site_certificate = stored("certificate").is_some();
+    // An authority that has not begun comes first: its node certificates cannot be renewed.
+    let early = ["authority", "node", "clients"].into_iter().find_map(|name| {
+        let begins = tiebeam_proto::time::Time::parse(all[name]["not_before"].as_str()?)?;
+        (begins > now).then(|| not_valid_yet(name, begins, has_site_certificate))
+    });
+    let soon = now.0 + WARN_DAYS * 86_400 * 1_000_000;
+    let ends = ["clients", "node", "authority"].into_iter().filter_map(|name| {
+        let until = tiebeam_proto::time::Time::parse(all[name]["not_after"].as_str()?)?;
+        (until.0 < soon).then(|| format!("the certificate `{name}` ends at {until}"))
+    });
+    let issuer =
+        stored("certificate").and_then(|chain| missing_issuer(engine, chain, stored("authority")));
+    ends.chain(early).chain(issuer).chain(uncovered(&state)).collect()
+}
+
+fn not_valid_yet(
+    name: &str,
+    begins: tiebeam_proto::time::Time,
+    has_site_certificate: bool,
+) -> String {
+    if name == "authority" && has_site_certificate {
+        return format!(
+            "the certificate `authority` is not valid until {begins}. Clients see the site's \
+             certificate and are not affected, but no node certificate is renewed before then"
+        );
+    }
+    let way_out = match name {
+        "node" => "the node renews it; if its clock is suspect, run clock_accept first",
+        _ => "give a valid one by cert_update; the unix socket works meanwhile",
+    };
+    format!(
+        "the certificate `{name}` is not valid yet, so clients refuse it until {begins}. If this \
+         node's clock is behind, set it right. If the clock was ahead when it was made, {way_out}"
+    )
+}
+
+/// A member that joined after `cert_update`, or was restored at another address: clients refuse it,
+/// and all of them are lost when it becomes the master.
+fn uncovered(state: &State) -> Option<String> {
+    let certificate = state.config.value(&path(&["ssl", "certificate"]))?;
+    let address = |node: &u32| {
+        let entry = state.config.value(&State::node_path(*node))?;
+        let (host, _) = crate::local::settings::host_and_port(entry["address"].as_str()?)?;
+        Some(host.to_owned())
+    };
+    let hosts: Vec<String> = state.members.keys().filter_map(address).collect();
+    let missing = certificate::uncovered(certificate.as_str()?, &hosts).ok()?;
+    (!missing.is_empty()).then(|| {
+        format!(
+            "the certificate `clients` does not cover {}: clients refuse these members; \
+             cert_update with one that covers all",
+            missing.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local::keys::ClusterKeys;
+    use tiebeam_core::fixture;
+    use tiebeamd_store::durable::scratch::Folder;
+
+    #[test]
+    fn a_node_without_the_key_of_the_certificate_shows_its_own() {
+        let folder = Folder::new();
+        let (data, keys) = (folder.path(), Keys::create(folder.path()).unwrap());
+        for name in [ca::CA_CERTIFICATE, ca::NODE_CERTIFICATE] {
+            ca::write_certificate(data, name, name).unwrap();
+        }
+        let newer = ClusterKeys::generate().unwrap().successor(1).unwrap();
+        let mut state = fixture::state();
+        let set = |state: &mut State, name: &str, value: Value| {
+            state.config = state.config.set(&path(&["ssl", name]), &value, 2).unwrap();
+        };
+        set(&mut state, "certificate", json!("theirs"));
+        let key = |keys: &ClusterKeys| tree::sealed(&keys.seal(b"\"secret\"").unwrap(), "digest");
+        set(&mut state, "key", key(&newer));
+        let shown = serving(data, &keys, &state).unwrap();
+        assert!(shown.chain.starts_with(ca::NODE_CERTIFICATE), "{}", shown.chain);
+        set(&mut state, "key", key(&keys.cluster));
+        assert_eq!(serving(data, &keys, &state).unwrap().chain, "theirs");
+    }
+}

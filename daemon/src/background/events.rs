@@ -1,0 +1,151 @@
+//! Watches for events: a clock that is set, problems that last, and what `office` finds.
+
+use super::health::{Problem, problems};
+use super::leadership_events::{LeadershipTracker, clock_step};
+use super::observations;
+use crate::engine::Engine;
+use crate::local::clock::wall_now;
+use crate::local::last_run;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tiebeam_core::observation::{CLOCK_SLACK_US, ObservedEvent};
+use tiebeam_proto::time::Time;
+
+/// How often it looks, and how often while this node is about to lead.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const LOOK_SOON: Duration = Duration::from_millis(2);
+/// How often this run notes that it is there.
+const TOUCH_EVERY: Duration = Duration::from_secs(5);
+/// A problem that lasts so long is told.
+const PROBLEM_AFTER: Duration = Duration::from_secs(10);
+/// Without it for so long it is solved.
+const SOLVED_AFTER: Duration = Duration::from_secs(60);
+
+/// Looks until the node stops.
+pub async fn watch(engine: Arc<Engine>) {
+    let (mut leadership, mut troubles) = (LeadershipTracker::default(), Troubles::default());
+    let (mut role, mut clock) = (engine.role.clone(), Clock::new());
+    let (mut touched, mut touching) =
+        (Instant::now(), tokio::task::spawn_blocking(last_run::touch));
+    loop {
+        role.mark_unchanged();
+        if let Some(step_us) = clock.step().filter(|_| engine.is_master()) {
+            observations::event(&engine, clock_step(&engine, step_us));
+        }
+        leadership.step(&engine).await;
+        // A disk that hangs must keep neither this task nor more than one thread.
+        if touched.elapsed() >= TOUCH_EVERY && touching.is_finished() {
+            (touched, touching) = (Instant::now(), tokio::task::spawn_blocking(last_run::touch));
+        }
+        // Silent members have events of their own.
+        let is_own = |one: &Problem| one.key != "silent" && (engine.is_master() || !one.of_all);
+        let now = problems(&engine).into_iter().filter(is_own);
+        for seen in troubles.look(Instant::now(), now.collect()) {
+            observations::event(
+                &engine,
+                ObservedEvent { node: Some(engine.identity.node_id), ..seen },
+            );
+        }
+        let is_new = leadership.is_about_to_lead();
+        tokio::select! {
+            () = tokio::time::sleep(if is_new { LOOK_SOON } else { POLL_INTERVAL }) => {}
+            // An office may be short.
+            _ = role.changed() => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// The wall clock beside the monotonic one.
+struct Clock {
+    wall: Time,
+    at: Instant,
+}
+
+impl Clock {
+    fn new() -> Clock {
+        Clock { wall: wall_now(), at: Instant::now() }
+    }
+
+    /// By how much the wall clock was set since the last look.
+    fn step(&mut self) -> Option<i64> {
+        let before = std::mem::replace(self, Clock::new());
+        let passed_us = i64::try_from((self.at - before.at).as_micros()).unwrap_or(i64::MAX);
+        let step_us = self.wall.0.saturating_sub(before.wall.0).saturating_sub(passed_us);
+        (step_us.abs() > CLOCK_SLACK_US).then_some(step_us)
+    }
+}
+
+/// A problem that is or was there.
+struct Trouble {
+    since: Instant,
+    /// When it was last there.
+    last: Instant,
+    text: String,
+    is_told: bool,
+}
+
+/// The problems of this node by their keys: their wording may change while they last.
+#[derive(Default)]
+struct Troubles(BTreeMap<&'static str, Trouble>);
+
+impl Troubles {
+    /// Compares what there is now with what was there before; gives what is to be told.
+    fn look(&mut self, now: Instant, problems: Vec<Problem>) -> Vec<ObservedEvent> {
+        let mut seen = Vec::new();
+        let mut told = |event: &str, key: &str, text: &str| {
+            let (event, reason, text) = (event.to_owned(), Some(key.to_owned()), text.to_owned());
+            let (text, time) = (Some(text), wall_now());
+            seen.push(ObservedEvent { event, reason, text, time, ..ObservedEvent::default() });
+        };
+        for Problem { key, text, .. } in problems {
+            let new = Trouble { since: now, last: now, text: text.clone(), is_told: false };
+            let trouble = self.0.entry(key).or_insert(new);
+            (trouble.last, trouble.text) = (now, text);
+            if !trouble.is_told && now - trouble.since >= PROBLEM_AFTER {
+                trouble.is_told = true;
+                told("problem", key, &trouble.text);
+            }
+        }
+        self.0.retain(|key, trouble| {
+            // One that was never told is forgotten at once.
+            let is_over =
+                now > trouble.last && (!trouble.is_told || now - trouble.last >= SOLVED_AFTER);
+            if is_over && trouble.is_told {
+                told("solved", key, &trouble.text);
+            }
+            !is_over
+        });
+        seen
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_is_told_when_it_lasts_and_solved_when_it_stays_away() {
+        let (mut troubles, begin) = (Troubles::default(), Instant::now());
+        let mut look = |seconds: u64, text: &[&str]| -> Vec<String> {
+            let problem =
+                |text: &&str| Problem { key: "disk", text: (*text).to_owned(), of_all: false };
+            let now = begin + Duration::from_secs(seconds);
+            let seen = troubles.look(now, text.iter().map(problem).collect());
+            seen.into_iter().map(|one| format!("{} {}", one.event, one.text.unwrap())).collect()
+        };
+        let none: Vec<String> = Vec::new();
+        assert_eq!(look(0, &["1 s"]), none);
+        assert_eq!(look(5, &[]), none, "it was short, and begins anew");
+        assert_eq!(look(6, &["1 s"]), none);
+        assert_eq!(look(15, &["9 s"]), none);
+        assert_eq!(look(16, &["10 s"]), ["problem 10 s"]);
+        assert_eq!(look(30, &["24 s"]), none, "once");
+        assert_eq!(look(60, &[]), none, "it may come back");
+        assert_eq!(look(70, &["1 s"]), none);
+        assert_eq!(look(129, &[]), none);
+        assert_eq!(look(130, &[]), ["solved 1 s"]);
+        assert_eq!(look(131, &[]), none);
+    }
+}

@@ -1,0 +1,111 @@
+//! What a feed says of one record: JSON for programs, and one fixed text for people.
+
+use crate::engine::Engine;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tiebeam_devices::cell::line;
+use tiebeam_proto::record::JobRecord;
+
+/// One message.
+#[derive(Serialize)]
+pub struct Message {
+    /// The same whenever the message is repeated.
+    pub id: String,
+    #[serde(rename = "type")]
+    kind: String,
+    timestamp: Value,
+    data: Value,
+    /// One line.
+    #[serde(skip)]
+    pub title: String,
+}
+
+impl Message {
+    fn new(engine: &Engine, (id, kind): (String, &str), mut data: Value, title: &str) -> Message {
+        let cluster = &engine.applied.state().cluster.name;
+        // A restored cluster uses the numbers of records again.
+        let incarnation = engine.applied.state().cluster.incarnation;
+        let id = if incarnation > 1 { format!("{incarnation}-{id}") } else { id };
+        let page = data["job"].as_str().map_or("history".to_owned(), |job| format!("jobs/{job}"));
+        data["url"] =
+            json!(format!("https://{}/console/{page}", engine.settings.load().advertised()));
+        data["cluster"] = json!(cluster);
+        let (timestamp, title) =
+            (json!(engine.proposer.wall()), line(&format!("{cluster}: {title}")));
+        Message { id, kind: kind.to_owned(), timestamp, data, title }
+    }
+
+    /// The message of a job or an event.
+    pub fn of(engine: &Engine, index: u64, record: &Value) -> Message {
+        let text = |key: &str| record[key].as_str().unwrap_or_default();
+        let some =
+            |keys: &[&str]| Value::from_iter(keys.iter().map(|key| (*key, record[key].clone())));
+        if let Some(event) = record["event"].as_str() {
+            let node =
+                record["node"].as_u64().map(|node| format!(" on node {node}")).unwrap_or_default();
+            let message = Message::new(
+                engine,
+                (index.to_string(), &format!("event.{event}")),
+                some(&["node", "text"]),
+                &format!("{event}{node}"),
+            );
+            return Message { timestamp: record["time"].clone(), ..message };
+        }
+        let mut data = some(&["job", "name", "kind", "user", "outcome", "reason"]);
+        data["error"] = record["result"]["result_desc"].clone();
+        data["revision"] = record["result"]["result_revision"].clone();
+        data["whole"] = json!(
+            JobRecord::deserialize(record).ok().as_ref().and_then(|job| Some(job.part_of()?.0))
+        );
+        let title = format!(
+            "job {} {} by {}: {}",
+            text("job"),
+            text("name"),
+            text("user"),
+            text("outcome")
+        );
+        let message = Message::new(
+            engine,
+            (index.to_string(), &format!("job.{}", text("outcome"))),
+            data,
+            &title,
+        );
+        Message { timestamp: record["stages"]["finished"].clone(), ..message }
+    }
+
+    /// The message of records that are gone. No record can have its id any more.
+    pub fn gap(engine: &Engine, from: u64, to: u64) -> Message {
+        let title = format!("records {from} to {to} were deleted before this feed sent them");
+        Message::new(engine, (to.to_string(), "gap"), json!({"from": from, "to": to}), &title)
+    }
+
+    /// The message of `feed_test`. Standard Webhooks allows no dot in an id.
+    pub fn test(engine: &Engine, feed: &str, job: &str) -> Message {
+        let id = format!("test-{}", job.replace('.', "-"));
+        Message::new(
+            engine,
+            (id, "test"),
+            json!({"job": job}),
+            &format!("a test of the feed {feed}"),
+        )
+    }
+
+    /// The link to the console.
+    pub fn url(&self) -> &str {
+        self.data["url"].as_str().unwrap_or_default()
+    }
+
+    /// The text for people, without the link.
+    pub fn text(&self) -> String {
+        self.text_with(|detail| detail)
+    }
+
+    /// The same, with `quote` applied to each detail that a user or a program has written.
+    pub fn text_with(&self, quote: impl Fn(String) -> String) -> String {
+        let details = [("", "error"), ("", "text"), ("Reason: ", "reason")].into_iter();
+        let details = details.filter_map(|(label, key)| {
+            Some(format!("\n{label}{}", quote(line(self.data[key].as_str()?))))
+        });
+        self.title.clone() + &String::from_iter(details)
+    }
+}

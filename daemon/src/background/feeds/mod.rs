@@ -1,0 +1,160 @@
+//! Feeds: the master reads the history from each feed's cursor on, and sends what the feed keeps.
+//! A record becomes a `message`, which a `receiver` takes.
+
+mod message;
+mod receiver;
+
+use crate::cluster::voters;
+use crate::engine::Engine;
+use message::Message;
+use receiver::Receiver;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use tiebeam_core::feed::{FeedCursorMoved, SECTION};
+use tiebeam_core::proposal::Body;
+use tiebeam_proto::report;
+use tokio_util::task::AbortOnDropHandle;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CURSOR_EVERY: Duration = Duration::from_secs(5);
+/// The first and the longest pause after a failure.
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// Receivers restart, and nobody should be woken for that.
+const PATIENCE: Duration = Duration::from_secs(3600);
+/// Records in one reading.
+const PAGE: u64 = 500;
+
+/// One feed on this master.
+#[derive(Default)]
+struct Running {
+    /// Outlives a change of the feed's entry, so that such a change repeats nothing.
+    sent: Arc<AtomicU64>,
+    /// The task, and the revision of the entry that it has read.
+    task: Option<(u64, AbortOnDropHandle<()>)>,
+}
+
+/// Keeps a task for each feed while this node is the master.
+pub async fn send(engine: Arc<Engine>) {
+    let (mut running, mut noted) = (BTreeMap::<String, Running>::new(), Instant::now());
+    while engine.sleep_unless_stopped(POLL_INTERVAL).await {
+        let state = engine.applied.state();
+        let section = state
+            .config
+            .at(&[SECTION])
+            .and_then(|node| node.as_map())
+            .filter(|_| engine.is_master());
+        running.retain(|name, _| section.is_some() && state.config.at(&[SECTION, name]).is_some());
+        for (name, entry) in section.into_iter().flat_map(|all| all.iter()) {
+            let Running { sent, task } = running.entry(name.to_string()).or_default();
+            // A sender formats users' text, so its panic restarts the sender and not the node.
+            task.take_if(|(revision, work)| *revision != entry.revision() || work.is_finished());
+            if task.is_none() {
+                sent.fetch_max(state.cursor_of(name), Relaxed);
+                let work =
+                    tokio::spawn(keep_sending(engine.clone(), name.to_string(), sent.clone()));
+                *task = Some((entry.revision(), AbortOnDropHandle::new(work)));
+            }
+        }
+        if noted.elapsed() >= CURSOR_EVERY {
+            noted = Instant::now();
+            let all = running.iter().map(|(feed, one)| FeedCursorMoved {
+                feed: feed.clone(),
+                cursor: one.sent.load(Relaxed),
+            });
+            for fed in all.filter(|fed| fed.cursor > state.cursor_of(&fed.feed)).collect::<Vec<_>>()
+            {
+                // A lost entry only makes the next master repeat more.
+                let _ = engine.proposer.propose(Body::Fed(fed)).await;
+            }
+        }
+    }
+}
+
+async fn keep_sending(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>) {
+    let (mut receiver, mut failing) = (None, None);
+    loop {
+        let before = sent.load(Relaxed);
+        let ended = send_page(&engine, &name, &mut receiver, &sent).await;
+        let has_moved = sent.load(Relaxed) > before;
+        if has_moved {
+            failing = None;
+        }
+        let Err(why) = ended else {
+            tokio::time::sleep(if has_moved { Duration::ZERO } else { POLL_INTERVAL }).await;
+            continue;
+        };
+        let places =
+            || ["feed", "feed_stuck"].map(|kind| engine.retry_errors.open(kind, name.clone()));
+        let (since, pause, [error, problem]) =
+            failing.get_or_insert_with(|| (Instant::now(), RETRY.0, places()));
+        if since.elapsed() >= PATIENCE {
+            problem.note(why.clone());
+        }
+        error.note(why);
+        tokio::time::sleep(std::mem::replace(pause, RETRY.1.min(2 * *pause))).await;
+    }
+}
+
+async fn send_page(
+    engine: &Engine,
+    name: &str,
+    receiver: &mut Option<Receiver>,
+    sent: &AtomicU64,
+) -> Result<(), String> {
+    let (from, history) = (sent.load(Relaxed) + 1, engine.history.clone());
+    let to = history.newest().min(from + PAGE);
+    if to < from {
+        return Ok(());
+    }
+    let receiver = match receiver {
+        Some(receiver) => receiver,
+        None => receiver.insert(Receiver::of(engine, name)?),
+    };
+    // Asked before the reading, which passes over gaps: one may be filled right after it.
+    let gaps = engine.history.gaps(engine.applied.state().chain.floor_index.max(1));
+    let read = tokio::task::spawn_blocking(move || history.range(from, to))
+        .await
+        .map_err(|error| error.to_string())?;
+    let mut records = read.map_err(|error| report::chain(&error))?;
+    // Asked after the reading, so that no cut slips in between.
+    let floor = engine.applied.state().chain.floor_index;
+    let cut = (from < floor).then(|| (from, floor - 1));
+    let gap = cut.or(gaps.into_iter().find(|(_, last)| *last >= from));
+    if let Some((_, last)) = gap.filter(|(first, _)| *first <= from) {
+        if cut.is_none() && !voters::is_only_voter(&engine.applied.state(), engine.identity.node_id)
+        {
+            return Err(format!("records {from} to {last} are not on the master yet"));
+        }
+        return receiver
+            .send(&Message::gap(engine, from, last))
+            .await
+            .map(|()| sent.store(last, Relaxed));
+    }
+    let to = gap.map_or(to, |(first, _)| to.min(first - 1));
+    records.retain(|record| record.link.index <= to);
+    if records.is_empty() {
+        sent.store(to, Relaxed);
+    }
+    for archived in records {
+        // This task is replaced only at the next look. Newer records belong to the new address.
+        if !receiver.is_current(&engine.applied.state(), name) {
+            break;
+        }
+        let record = serde_json::from_slice(&archived.canonical).unwrap_or_default();
+        if receiver.feed.what.keeps(&record) {
+            receiver.send(&Message::of(engine, archived.link.index, &record)).await?;
+        }
+        sent.store(archived.link.index, Relaxed);
+    }
+    Ok(())
+}
+
+/// Sends the message of `feed_test`.
+///
+/// # Errors
+/// Says why the receiver did not take it.
+pub async fn test(engine: &Engine, name: &str, job: &str) -> Result<(), String> {
+    Receiver::of(engine, name)?.send(&Message::test(engine, name, job)).await
+}

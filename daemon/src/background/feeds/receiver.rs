@@ -1,0 +1,190 @@
+//! Handing one message to a feed's receiver. No error holds the address, which may be a secret.
+
+use super::message::Message;
+use crate::engine::Engine;
+use crate::local::clock::wall_now;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::hmac;
+use serde_json::{Value, json};
+use std::io;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::feed::SECTION;
+use tiebeam_core::tree::sealed_text;
+use tiebeam_jobs::feed::{Feed, FeedFormat, feeds};
+use tiebeamd_probe::http_client;
+use tokio::io::AsyncWriteExt;
+use zeroize::Zeroizing;
+
+const ANSWER: Duration = Duration::from_secs(30);
+
+/// A feed with its secrets opened.
+pub struct Receiver {
+    /// The open fields.
+    pub feed: Feed,
+    to: Zeroizing<String>,
+    key: Option<hmac::Key>,
+    client: reqwest::Client,
+    file: PathBuf,
+    /// Of the feed's entry.
+    revision: Option<u64>,
+}
+
+impl Receiver {
+    /// The receiver of a feed as the configuration has it now.
+    pub fn of(engine: &Engine, name: &str) -> Result<Receiver, String> {
+        let state = engine.applied.state();
+        let feed = feeds(&state).remove(name).ok_or("there is no such feed any more")?;
+        let open = |field: &str| {
+            let sealed = state.config.at(&[SECTION, name, field])?.to_sealed_value();
+            let opened = engine.keys.cluster.open(sealed_text(&sealed)?).ok()?;
+            serde_json::from_slice::<String>(opened.expose()).ok().map(Zeroizing::new)
+        };
+        let lost = "`to` or `secret` cannot be read; give it again by feed_set";
+        let key = state.config.at(&[SECTION, name, "secret"]).map(|_| {
+            let bytes =
+                open("secret").and_then(|text| STANDARD.decode(text.strip_prefix("whsec_")?).ok());
+            bytes.map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &Zeroizing::new(bytes))).ok_or(lost)
+        });
+        let (to, key) = (open("to").ok_or(lost)?, key.transpose()?);
+        let client = http_client::client(&to, feed.authority.as_deref())?
+            .redirect(reqwest::redirect::Policy::none());
+        let file = engine.data.join(SECTION).join(format!("{name}.jsonl"));
+        Ok(Receiver {
+            feed,
+            to,
+            key,
+            client: client.build().map_err(http_client::failure)?,
+            file,
+            revision: revision(&state, name),
+        })
+    }
+
+    /// Whether the feed was neither changed nor removed since.
+    pub fn is_current(&self, state: &State, name: &str) -> bool {
+        self.revision == revision(state, name)
+    }
+
+    /// Returns once the receiver has the message.
+    pub async fn send(&self, message: &Message) -> Result<(), String> {
+        let sent = async {
+            match self.feed.form {
+                FeedFormat::Webhook => self.post(message, json!(message)).await,
+                FeedFormat::Slack => self.post(message, slack(message)).await,
+                FeedFormat::Teams => self.post(message, teams(message)).await,
+                FeedFormat::Mail => {
+                    self.mail(message).await.map_err(|error| format!("sendmail: {error}"))
+                }
+                FeedFormat::Lines => {
+                    self.line(message).await.map_err(|error| format!("{}: {error}", *self.to))
+                }
+            }
+        };
+        tokio::time::timeout(ANSWER, sent)
+            .await
+            .map_err(|_| format!("no answer within {ANSWER:?}"))?
+    }
+
+    async fn post(&self, Message { id, .. }: &Message, body: Value) -> Result<(), String> {
+        let (body, now_s) = (body.to_string(), wall_now().0 / 1_000_000);
+        let mut request =
+            self.client.post(self.to.as_str()).header("content-type", "application/json");
+        request = request.header("webhook-id", id).header("webhook-timestamp", now_s);
+        if let Some(key) = &self.key {
+            let signature = hmac::sign(key, format!("{id}.{now_s}.{body}").as_bytes());
+            request =
+                request.header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
+        }
+        let status = request.body(body).send().await.map_err(http_client::failure)?.status();
+        status.is_success().then_some(()).ok_or_else(|| format!("the receiver answers {status}"))
+    }
+
+    async fn mail(&self, message: &Message) -> io::Result<()> {
+        let recipients = Vec::from_iter(self.to.split(',').map(str::trim));
+        let sender = self.feed.from.as_deref();
+        let text = mail_text(sender, &recipients, message);
+        let path = std::env::var("PATH").map_or("/usr/sbin".to_owned(), |own| own + ":/usr/sbin");
+        let mut command = tokio::process::Command::new("sendmail");
+        command
+            .args(sender.into_iter().flat_map(|sender| ["-f", sender]))
+            .args(["-i", "--"])
+            .args(&recipients)
+            .env_clear()
+            .envs(crate::engine::probe::environment())
+            .env("PATH", path);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
+        let written =
+            child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(text.as_bytes()).await;
+        let status = child.wait().await?;
+        if status.success() { written } else { Err(io::Error::other(status.to_string())) }
+    }
+
+    async fn line(&self, message: &Message) -> io::Result<()> {
+        let line = format!("{}\n", json!(message));
+        if *self.to == "syslog" {
+            // The facility daemon, and the level info.
+            let packet = format!("<30>tiebeam: {line}");
+            return tokio::net::UnixDatagram::unbound()?
+                .send_to(packet.as_bytes(), "/dev/log")
+                .await
+                .map(drop);
+        }
+        tokio::fs::create_dir_all(self.file.with_file_name("")).await?;
+        let mut file =
+            tokio::fs::File::options().create(true).append(true).open(&self.file).await?;
+        let before = file.metadata().await?.len();
+        let written = file.write_all(line.as_bytes()).await.and(file.flush().await);
+        if written.is_err() {
+            // The next try must not continue half a line.
+            file.set_len(before).await?;
+        }
+        written.and(file.sync_data().await)
+    }
+}
+
+fn revision(state: &State, name: &str) -> Option<u64> {
+    state.config.at(&[SECTION, name]).map(|entry| entry.revision())
+}
+
+/// A mail as `sendmail` takes it. RFC 5322 allows 998 bytes in a line, so the recipients have a
+/// line each, and the body is quoted-printable.
+fn mail_text(sender: Option<&str>, recipients: &[&str], message: &Message) -> String {
+    let subject = message.title.replace(|c: char| !c.is_ascii(), "?");
+    let body = format!("{}\n{}\n", message.text(), message.url()).replace('\n', "\r\n");
+    let lines = [
+        &format!("To: {}", recipients.join(",\n ")),
+        &format!("Subject: {subject}"),
+        "Auto-Submitted: auto-generated",
+        "MIME-Version: 1.0",
+        "Content-Type: text/plain; charset=utf-8",
+        "Content-Transfer-Encoding: quoted-printable",
+        "",
+        &quoted_printable::encode_to_str(body).replace("\r\n", "\n"),
+    ];
+    sender.map(|sender| format!("From: {sender}\n")).unwrap_or_default() + &lines.join("\n")
+}
+
+/// Users write reasons, and a mention in one would wake everybody. Slack reads `<!channel>`.
+/// Mattermost takes the same format, and reads `@channel` and links everywhere but in a code span.
+fn slack(message: &Message) -> Value {
+    let text = message.text_with(|detail| format!("`{}`", detail.replace('`', "'")));
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    json!({"text": format!("{text}\n{}", message.url())})
+}
+
+/// An Adaptive Card. A run of text, unlike a block, is not read as Markdown.
+fn teams(message: &Message) -> Value {
+    let text = json!({"type": "TextRun", "text": message.text()});
+    let card = json!({
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        "body": [{"type": "RichTextBlock", "inlines": [text]}],
+        "actions": [{"type": "Action.OpenUrl", "title": "Open", "url": message.url()}],
+    });
+    let kind = "application/vnd.microsoft.card.adaptive";
+    json!({"type": "message", "attachments": [{"contentType": kind, "content": card}]})
+}

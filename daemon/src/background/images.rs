@@ -1,0 +1,102 @@
+//! This member's copies of firmware files: what the configuration names is fetched, the rest goes.
+
+use crate::cluster::rpc::{self, ANSWER_WAIT};
+use crate::engine::Engine;
+use crate::local::keys::cluster::random;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tiebeam_devices::firmware::image::{ImageFile, images};
+use tiebeam_proto::canonical::hex;
+use tiebeamd_store::images::{ImageStore, StagingDir};
+use tokio::io::AsyncWriteExt;
+
+/// Bytes in one answer to another member.
+pub const PIECE_BYTES: u64 = 4 << 20;
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Two hundred parts ask for the same file at the same moment.
+static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+/// Works on the depot, off the async threads.
+pub async fn with_image_store<T: Send + 'static>(
+    engine: &Engine,
+    work: impl FnOnce(&ImageStore) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let image_store = engine.image_store.clone();
+    tokio::task::spawn_blocking(move || work(&image_store)).await?
+}
+
+/// A new inbox.
+pub async fn inbox(engine: &Engine) -> io::Result<StagingDir> {
+    let name = hex(&random::<8>().map_err(io::Error::other)?);
+    with_image_store(engine, move |image_store| image_store.staging_dir(&name)).await
+}
+
+/// Makes sure that this member has a file whole.
+pub async fn ensure_local(engine: &Engine, file: &ImageFile) -> io::Result<()> {
+    let (_turn, digest) = (TURN.lock().await, file.sha256.clone());
+    if with_image_store(engine, move |image_store| Ok(image_store.has(&digest))).await? {
+        return Ok(());
+    }
+    let (settings, state) = (engine.settings.load_full(), engine.applied.state());
+    if settings.images.listen.is_none()
+        && !state.voters().any(|(node, _)| node == engine.identity.node_id)
+    {
+        return Err(io::Error::other("this member keeps no images"));
+    }
+    if !engine.space.is_enough()
+        || engine.space.bytes().0 < file.bytes + settings.disk.free_bytes_min.0
+    {
+        return Err(io::Error::other("the disk is nearly full"));
+    }
+    let mut fetched = Err(io::Error::other("no member has the file"));
+    for member in engine.cluster.others() {
+        if fetched.is_err() {
+            fetched = fetch(engine, member, file).await;
+        }
+    }
+    fetched
+}
+
+async fn fetch(engine: &Engine, member: u64, file: &ImageFile) -> io::Result<()> {
+    let (inbox, digest) = (inbox(engine).await?, file.sha256.clone());
+    if !tiebeamd_store::blobs::is_digest(&digest) {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let mut copy = tokio::fs::File::create(inbox.0.join(&digest)).await?;
+    for at in (0..file.bytes).step_by(PIECE_BYTES as usize) {
+        let piece = engine.cluster.request_peer(
+            member,
+            rpc::get(format!("/image/{digest}/{at}")),
+            ANSWER_WAIT,
+        );
+        copy.write_all(&piece.await.map_err(io::Error::other)?).await?;
+    }
+    copy.flush().await?;
+    with_image_store(engine, move |image_store| image_store.take(&inbox, &digest)).await
+}
+
+/// Looks after the copies until the node stops.
+pub async fn run(engine: Arc<Engine>) {
+    while engine.sleep_unless_stopped(POLL_INTERVAL).await {
+        if !engine.cluster.is_caught_up() {
+            continue;
+        }
+        let mut named = BTreeSet::new();
+        for (image, about) in images(&engine.applied.state().config) {
+            if let Err(error) = ensure_local(&engine, &about.file).await {
+                tracing::debug!(image, %error, "no copy of an image is here");
+            }
+            named.insert(about.file.sha256);
+        }
+        if let Err(error) = with_image_store(&engine, move |image_store| {
+            image_store.sweep(&named, SystemTime::now())
+        })
+        .await
+        {
+            tracing::warn!(%error, "cannot sweep the folder of images");
+        }
+    }
+}

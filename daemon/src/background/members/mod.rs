@@ -1,0 +1,11 @@
+//! What a node owes its cluster beside jobs, and a master its members.
+//!
+//! `keeper` looks what is due; `install` fetches a snapshot that was offered, `catch_up` the
+//! history behind it, `rotation` a new cluster key; `preference` hands the master's place to the
+//! voter that is wanted most.
+
+pub mod affinity;
+pub mod history_backfill;
+pub mod key_rotation;
+pub mod reconcile;
+pub mod snapshot_install;

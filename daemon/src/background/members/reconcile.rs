@@ -1,0 +1,559 @@
+//! What a node does for its cluster beside jobs: reports to the master, fetches what it lacks; and
+//! what a master owes its members: noting that one has joined, seating one that has caught up.
+//!
+//! All of it follows from State and from what was reported, so a new master goes on where the old
+//! one stopped. One loop looks at everything, when something changed that may concern it; what
+//! takes a while is a `Duty` and goes on in a task of its own.
+
+use super::affinity::AffinityBalancer;
+use super::key_rotation;
+use crate::cluster::rpc::{self, RemoteError};
+use crate::cluster::voters::{
+    affinity, could_lead, is_only_voter, lacks_little, may_lead, nodes_path, successors,
+};
+use crate::cluster::{Cluster, MemberReport, snapshot_source};
+use crate::engine::Engine;
+use crate::local::ca;
+use crate::state::raft::ToRaft;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant};
+use tiebeam_core::State;
+use tiebeam_core::effect::ApplyResult;
+use tiebeam_core::member::RaftId;
+use tiebeam_core::member::{MemberChange, MemberStep};
+use tiebeam_core::proposal::{Body, RaiseLevel};
+use tiebeam_core::state::{FEATURE_LEVEL, Member};
+use tokio::task::JoinHandle;
+
+/// How often duties are looked at without anything having happened: what was lost on its way and
+/// who fell silent tell nobody.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often members are asked for facts about themselves.
+const FACTS_EVERY: Duration = Duration::from_secs(5);
+/// After so many election timeouts without a master a node leads that only lacks its hot index.
+const MASTERLESS_TIMEOUTS: u32 = 5;
+/// Election timeouts between two tries to leave the office to somebody.
+const TRY_TIMEOUTS: u32 = 10;
+/// Nothing was applied for so long: nobody waits.
+const QUIET_AFTER: Duration = Duration::from_millis(100);
+/// This node's report as of now.
+pub fn report_now(engine: &Engine) -> MemberReport {
+    let state = engine.applied.state();
+    let (floor, metrics) = (state.chain.floor_index.max(1), engine.history_thread.metrics());
+    let history_from = engine.history.contiguous_above(floor);
+    let log_stalls = engine.metrics.log_stalls.lasts().is_some();
+    MemberReport {
+        term: 0,
+        applied: state.applied,
+        published: engine.published.revision(),
+        history_to: metrics.durable.load(Relaxed),
+        history_from,
+        wall_us: u64::try_from(engine.proposer.wall().0).unwrap_or(0),
+        feature_level: u64::from(FEATURE_LEVEL),
+        key: engine.cluster.key(),
+        leaving: false,
+        cannot_lead: log_stalls
+            || history_from > floor
+            || metrics.index_out_of_use.load(Relaxed)
+            || !engine.space.is_enough(),
+        log_stalls,
+    }
+}
+
+/// Has the apply thread report after every batch: somebody waits for it, and another thread would
+/// have to be woken first.
+pub fn report_each_batch(engine: &Arc<Engine>) {
+    let weak = Arc::downgrade(engine);
+    engine.applied.listen(Box::new(move || {
+        if let Some(engine) = weak.upgrade().filter(|engine| !engine.stop.is_cancelled()) {
+            engine.cluster.report(|| report_now(&engine));
+        }
+    }));
+}
+
+/// As the leader, tells all members and this node itself what each has durably in its history: a
+/// prefix of the log goes when a majority has its records.
+pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<ToRaft>) {
+    loop {
+        if engine.role.borrow().leads {
+            let histories = engine.cluster.histories(report_now(&engine));
+            engine.cluster.broadcast_durable_ranges(&histories);
+            // The raft thread has gone only if the node stops.
+            let _ = raft.send(ToRaft::Held(histories.0));
+        }
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Counts as a job that waits while entries are applied, so that what may be done later is done
+/// later on every member, and not only where the calls arrive.
+pub async fn note_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+    let mut applied = engine.applied.follow_applied();
+    loop {
+        tokio::select! {
+            changed = applied.changed() => if changed.is_err() { return },
+            () = engine.stop.cancelled() => return,
+        }
+        jobs_waiting.fetch_add(1, Relaxed);
+        // Looked at from time to time: to be woken by every batch would be a load of its own.
+        loop {
+            applied.mark_unchanged();
+            tokio::time::sleep(QUIET_AFTER).await;
+            if !applied.has_changed().unwrap_or(false) {
+                break;
+            }
+        }
+        jobs_waiting.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Waits until this node has applied everything that was committed when it started.
+pub async fn catch_up(engine: Arc<Engine>) {
+    while !engine.cluster.is_caught_up() {
+        if let Ok(index) = engine.proposer.read_index().await {
+            engine.applied.applied(index).await;
+            engine.cluster.note_caught_up();
+            tracing::info!(index, "caught up with what was committed at the start");
+            return;
+        }
+        tokio::select! {
+            () = tokio::time::sleep(Duration::from_millis(20)) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Something that a node owes its cluster and that takes a while.
+struct Duty {
+    /// Whether there is something to do.
+    is_due: fn(&Engine) -> bool,
+    /// Does it once; what fails is due again at the next look.
+    act: fn(Arc<Engine>) -> BoxFuture<'static, ()>,
+}
+
+/// Each goes on by itself, one of a kind at a time: a member that does not answer holds up nothing
+/// else.
+const DUTIES: [Duty; 5] = [
+    Duty { is_due: lacks_authority, act: |engine| Box::pin(fetch_authority(engine)) },
+    Duty { is_due: is_step_due, act: |engine| Box::pin(take_step(engine)) },
+    Duty {
+        is_due: key_rotation::lacks_key,
+        act: |engine| Box::pin(key_rotation::fetch_key(engine)),
+    },
+    Duty {
+        is_due: key_rotation::lacks_earlier,
+        act: |engine| Box::pin(key_rotation::fetch_earlier(engine)),
+    },
+    Duty { is_due: key_rotation::is_key_due, act: |engine| Box::pin(key_rotation::lead(engine)) },
+];
+
+/// What the loop goes by beside State.
+struct Reconciler {
+    engine: Arc<Engine>,
+    raft: Sender<ToRaft>,
+    /// The members that the connections are made for.
+    members: Vec<(u32, Member)>,
+    /// The last change of the section `nodes` that they are made for.
+    nodes: Option<u64>,
+    candidacy: Candidacy,
+    preference: AffinityBalancer,
+}
+
+/// Does what this node owes its cluster, until it stops.
+pub async fn run(engine: Arc<Engine>, raft: Sender<ToRaft>) {
+    let mut changes = engine.applied.follow_cluster();
+    let (mut role, mut published) = (engine.role.clone(), engine.published.follow());
+    let mut reconciler = Reconciler {
+        // The first look tells everything.
+        members: Vec::new(),
+        nodes: None,
+        candidacy: Candidacy::new(),
+        preference: AffinityBalancer::new(engine.cluster.election_timeout()),
+        engine: engine.clone(),
+        raft,
+    };
+    let mut doing: [Option<JoinHandle<()>>; DUTIES.len()] = Default::default();
+    loop {
+        reconciler.look();
+        for (duty, doing) in DUTIES.iter().zip(&mut doing) {
+            let is_free = doing.as_ref().is_none_or(JoinHandle::is_finished);
+            if is_free && (duty.is_due)(&engine) {
+                *doing = Some(tokio::spawn((duty.act)(engine.clone())));
+            }
+        }
+        tokio::select! {
+            _ = changes.changed() => {}
+            _ = role.changed() => {}
+            _ = published.changed() => {}
+            () = engine.cluster.reported() => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+impl Reconciler {
+    /// What is done at once.
+    fn look(&mut self) {
+        let engine = &*self.engine;
+        let state = engine.applied.state();
+        key_rotation::take_up(engine, &state.shared_key);
+        engine.cluster.note_key(u64::from(engine.keys.held(&state.shared_key)));
+        engine.cluster.report(|| report_now(engine));
+        engine.cluster.given.close_unused(snapshot_source::KEPT_FOR);
+        self.candidacy.look(engine, &state, &self.raft);
+        self.preference.step(engine, &state);
+        self.refresh_peers(&state);
+    }
+
+    /// Keeps the connections as the members are.
+    fn refresh_peers(&mut self, state: &State) {
+        let nodes = state.config.revision_at(&nodes_path());
+        let members = || state.members.iter().map(|(node, member)| (*node, member.clone()));
+        if (nodes != self.nodes || !members().eq(self.members.iter().cloned()))
+            && let Some(peers) = self.engine.cluster.peers()
+        {
+            peers.refresh();
+            (self.members, self.nodes) = (members().collect(), nodes);
+        }
+    }
+}
+
+/// How much raft is to prefer a node: 0 for the affinity that nodes have from the start, so that a
+/// member which knows nothing of it, or not yet, is not in anybody's way.
+fn priority_of(state: &State, node: u32) -> u32 {
+    u32::try_from(affinity(state, node).saturating_sub(1)).unwrap_or(0)
+}
+
+/// Whether a node may lead: not with a gap in its history, unless there is no other voter; then
+/// nobody is kept from leading by it, and the gap stands in health and verification.
+fn is_electable(state: &State, node: u32, whole: bool) -> bool {
+    (whole || is_only_voter(state, node)) && may_lead(state, node)
+}
+
+/// Whom the master leaves its office to because a voter refuses it: that one was away when this
+/// node joined, takes nothing from it and so never hears of it. A member that was there before may
+/// be known to it. `None` if nobody refuses, or nobody is older. If the voter let in whoever has a
+/// certificate of the cluster instead, it would let in removed members.
+fn older_member(state: &State, own: u64, refusing: &[u32], answering: &[u64]) -> Option<u64> {
+    let is_refused = state.voters().any(|(node, _)| refusing.contains(&node));
+    let elders: Vec<u64> = state.elders(own).collect();
+    let known = |next: &&u64| {
+        let node = state.member_of(**next).map(|(node, _)| node);
+        elders.contains(next) && node.is_some_and(|node| !refusing.contains(&node))
+    };
+    answering.iter().find(known).copied().filter(|_| is_refused)
+}
+
+/// To whom the master leaves its office: to an older member if a voter refuses this one, or to the
+/// next one if this node may not lead or has a full disk.
+/// Only to one that may and can lead itself.
+fn successor(engine: &Engine, state: &State, electable: bool) -> Option<u64> {
+    let mut next = successors(&engine.cluster, state);
+    next.retain(|one| could_lead(&engine.cluster, state, *one));
+    let refusing = engine.cluster.peers().map(|peers| peers.deniers()).unwrap_or_default();
+    let older_member = older_member(state, engine.cluster.raft_id, &refusing, &next);
+    older_member.or(next.first().copied().filter(|_| !electable))
+}
+
+/// Whether this node may lead, as it was told to raft last, and what that depends on.
+struct Candidacy {
+    electable: bool,
+    priority: u32,
+    /// When there was a master last.
+    led: Instant,
+    /// When this node last tried to leave the office to somebody.
+    tried: Option<Instant>,
+}
+
+impl Candidacy {
+    /// As raft begins.
+    fn new() -> Candidacy {
+        Candidacy { electable: true, priority: 0, led: Instant::now(), tried: None }
+    }
+
+    /// A node with a gap in its history must not lead, nor one with affinity 0; one with a higher
+    /// affinity than others is preferred in elections. One that a voter does not know leads only if
+    /// there is nobody older. One without its hot index could not answer for the newest jobs: it
+    /// leads only if otherwise there is no master.
+    fn look(&mut self, engine: &Engine, state: &State, raft: &Sender<ToRaft>) {
+        let (timeout, own) = (engine.cluster.election_timeout(), engine.identity.node_id);
+        if engine.role.borrow().leader.is_some() {
+            self.led = Instant::now();
+        }
+        let whole = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
+        let indexed = !engine.history_thread.metrics().index_out_of_use.load(Relaxed);
+        let is_needed = self.led.elapsed() > timeout * MASTERLESS_TIMEOUTS;
+        let able = is_electable(state, own, whole && (indexed || is_needed));
+        let wanted = priority_of(state, own);
+        if wanted != self.priority {
+            self.priority = wanted;
+            let _ = raft.send(ToRaft::Priority(wanted));
+        }
+        if able != self.electable {
+            self.electable = able;
+            tracing::info!(electable = able, "whether this node may lead");
+            // The raft thread has gone only if the node stops.
+            let _ = raft.send(ToRaft::Electable(able));
+        }
+        // While the office is handed over no change is taken: an heir that does not take it is not
+        // asked all the time.
+        if engine.cluster.is_master()
+            && self.tried.is_none_or(|at| at.elapsed() > timeout * TRY_TIMEOUTS)
+            && let Some(next) = successor(engine, state, able && engine.space.is_enough())
+        {
+            self.tried = Some(Instant::now());
+            engine.proposer.transfer(Some(next));
+        }
+    }
+}
+
+fn lacks_authority(engine: &Engine) -> bool {
+    let own = engine.identity.node_id;
+    let is_voter = engine.applied.state().members.get(&own).is_some_and(|member| member.voter);
+    is_voter && engine.keys.authority_key().is_none()
+}
+
+/// Keeps the key that a member gave, if it is the one of the authority's certificate.
+fn keep_authority(engine: &Engine, key: &[u8]) {
+    let key = crate::local::secret::Secret::new(String::from_utf8_lossy(key).into_owned());
+    let certificate = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).unwrap_or_default();
+    if !ca::is_key_of(&key, &certificate) {
+        tracing::warn!("a member gave a key that is not the authority's");
+        return;
+    }
+    match engine.keys.keep_authority(&engine.data, key) {
+        Ok(()) => tracing::info!("this voter has the authority's key"),
+        Err(error) => {
+            let why = tiebeam_proto::report::chain(&error);
+            tracing::warn!(why, "the authority's key is not kept");
+        }
+    }
+}
+
+/// A voter fetches the key of the cluster's authority if it has none.
+async fn fetch_authority(engine: Arc<Engine>) {
+    match ca_key(&engine.cluster).await {
+        Ok(key) => keep_authority(&engine, &key),
+        Err(error) => tracing::debug!(why = tiebeam_proto::report::chain(&error), "no key yet"),
+    }
+}
+
+fn is_step_due(engine: &Engine) -> bool {
+    let state = engine.applied.state();
+    let owes = || next_step(&engine.cluster, &state).is_some() || state.next_level().is_some();
+    engine.is_master() && owes()
+}
+
+/// Does the next thing that a master owes its members.
+async fn take_step(engine: Arc<Engine>) {
+    let state = engine.applied.state();
+    if let Some(step) = next_step(&engine.cluster, &state) {
+        propose_step(&engine, step).await;
+    } else if let Some(level) = state.next_level() {
+        raise(&engine, level).await;
+    }
+}
+
+async fn propose_step(engine: &Engine, step: MemberStep) {
+    let body = Body::Member(step.clone());
+    let answer = match &step {
+        MemberStep::Joined { .. } | MemberStep::Supports { .. } => {
+            engine.proposer.propose(body).await
+        }
+        MemberStep::Seated { change } => engine.proposer.propose_member(change, body).await,
+    };
+    match answer {
+        Ok(ApplyResult::Stale) => tracing::debug!(?step, "the members have changed meanwhile"),
+        Ok(_) => tracing::info!(?step, "membership"),
+        Err(error) => tracing::debug!(?step, %error, "to be tried again"),
+    }
+}
+
+/// Raises the cluster to a feature level that every member supports.
+async fn raise(engine: &Engine, level: u32) {
+    match engine.proposer.propose(Body::Raise(RaiseLevel { level })).await {
+        Ok(_) => tracing::info!(level, "every member supports it: the feature level is raised"),
+        Err(error) => tracing::debug!(level, %error, "to be tried again"),
+    }
+}
+
+/// A member that answers and supports another feature level than State knows of it.
+fn other_level(cluster: &Cluster, state: &State) -> Option<MemberStep> {
+    state.members.iter().find_map(|(node, member)| {
+        let level = match *node == cluster.own() {
+            true => FEATURE_LEVEL,
+            false => u32::try_from(cluster.newest_report(member.raft_id)?.feature_level).ok()?,
+        };
+        let raft_id = member.raft_id;
+        (level != state.supported_by(raft_id)).then_some(MemberStep::Supports { raft_id, level })
+    })
+}
+
+/// The first thing that is due: one member at a time.
+fn next_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
+    for (node, member) in &state.members {
+        let Some(report) = cluster.report_of(member.raft_id) else { continue };
+        if member.joining && report.applied > member.since {
+            return Some(MemberStep::Joined { node: *node, raft_id: member.raft_id });
+        }
+    }
+    // Only one that answers: a voter that is gone makes a majority larger and is no part of it.
+    let due = |(node, member): &(&u32, &Member)| {
+        let report = cluster.newest_report(member.raft_id);
+        report.is_some_and(|report| is_to_be_seated(state, **node, member, &report))
+    };
+    let Some((node, member)) = state.members.iter().find(due) else {
+        return other_level(cluster, state);
+    };
+    let change = MemberChange::Promote { node: *node, raft_id: member.raft_id };
+    Some(MemberStep::Seated { change })
+}
+
+/// Whether a learner that is to be a voter lacks nothing that matters.
+fn is_to_be_seated(state: &State, node: u32, member: &Member, report: &MemberReport) -> bool {
+    let role = state.config.value(&State::node_path(node).child("role"));
+    let wanted = role.as_ref().and_then(Value::as_str) == Some("voter");
+    wanted && !member.voter && !member.joining && lacks_little(state, report)
+}
+
+/// What members say of themselves, asked now and then by every node.
+pub async fn poll_member_facts(engine: Arc<Engine>) {
+    loop {
+        let mut facts = BTreeMap::new();
+        for member in engine.cluster.others() {
+            let node = RaftId(member).node();
+            if engine.cluster.is_online(member)
+                && let Ok(found) = facts_of(&engine.cluster, member).await
+            {
+                if let Some(theirs_us) = found["wall_us"].as_i64() {
+                    engine.cluster.clocks.note(node, theirs_us);
+                }
+                facts.insert(node, found);
+            }
+        }
+        engine.members_facts.store(Arc::new(facts));
+        engine.cluster.clocks.tell(&engine.applied.state());
+        crate::background::notices::clock(&engine).await;
+        tokio::select! {
+            () = until_facts_are_old(&engine) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Ends when members are to be asked again: after a while, or soon if one is online that has said
+/// nothing of itself.
+async fn until_facts_are_old(engine: &Engine) {
+    let asked = tokio::time::Instant::now();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let facts = engine.members_facts.load();
+        let is_new = |member: u64| {
+            !facts.contains_key(&RaftId(member).node()) && engine.cluster.is_online(member)
+        };
+        let has_come = engine.cluster.others().into_iter().any(is_new);
+        if has_come || asked.elapsed() >= FACTS_EVERY {
+            return;
+        }
+    }
+}
+
+/// What a member knows of itself.
+pub(crate) async fn facts_of(cluster: &Cluster, member: u64) -> Result<Value, RemoteError> {
+    let body =
+        cluster.request_peer(member, rpc::get("/facts".to_owned()), rpc::ANSWER_WAIT).await?;
+    Ok(serde_json::from_slice(&body).unwrap_or_default())
+}
+
+/// The key of the cluster's authority, which only a voter is given, from whoever has it: a voter
+/// may lead before it has the key itself.
+async fn ca_key(cluster: &Cluster) -> Result<Bytes, RemoteError> {
+    cluster.request_any_peer("/ca-key".to_owned(), rpc::ANSWER_WAIT).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use tiebeam_core::Tree;
+
+    #[test]
+    fn a_gap_keeps_a_node_from_leading_only_if_there_is_another_voter() {
+        let member = |node: u64, voter: bool| Member {
+            raft_id: node << 16 | 1,
+            key_hash: String::new(),
+            voter,
+            joining: false,
+            since: 0,
+        };
+        let of = |second: bool| {
+            let members = [(11_u32, member(11, true)), (12, member(12, second))];
+            State { members: members.into_iter().collect(), ..State::default() }
+        };
+        assert!(!is_electable(&of(true), 11, false) && is_electable(&of(true), 11, true));
+        assert!(is_electable(&of(false), 11, false), "12 is a learner");
+        assert!(!is_only_voter(&of(false), 12) && !is_only_voter(&State::default(), 11));
+    }
+
+    #[test]
+    fn a_master_that_a_voter_refuses_leaves_to_an_older_member() {
+        let member = |node: u64, since| Member {
+            raft_id: node << 16 | 1,
+            key_hash: String::new(),
+            voter: true,
+            joining: false,
+            since,
+        };
+        let members = [(11_u32, member(11, 0)), (12, member(12, 0)), (13, member(13, 70))];
+        let state = State { members: members.into_iter().collect(), ..State::default() };
+        let own = |node: u64| node << 16 | 1;
+        let answering = [own(11), own(12)];
+        assert_eq!(older_member(&state, own(13), &[12], &answering), Some(own(11)));
+        assert_eq!(older_member(&state, own(13), &[], &answering), None, "nobody refuses it");
+        assert_eq!(older_member(&state, own(13), &[14], &answering), None, "no voter refuses it");
+        assert_eq!(older_member(&state, own(13), &[11, 12], &answering), None, "nobody would do");
+        assert_eq!(older_member(&state, own(11), &[12], &[own(13)]), None, "nobody is older");
+    }
+
+    #[test]
+    fn a_learner_is_seated_when_it_lacks_nothing() {
+        let at = State::node_path(12);
+        let config = Tree::new().set(&at, &json!({"role": "voter"}), 1).expect("a small tree");
+        let mut state = State { config, applied: 5_000, ..State::default() };
+        (state.chain.index, state.chain.floor_index) = (4_000, 10);
+        let member = Member {
+            raft_id: 12 << 16 | 1,
+            key_hash: String::new(),
+            voter: false,
+            joining: false,
+            since: 3,
+        };
+        let whole = MemberReport {
+            applied: 4_500,
+            history_from: 10,
+            history_to: 3_990,
+            ..Default::default()
+        };
+        assert!(is_to_be_seated(&state, 12, &member, &whole));
+        for lacks in [
+            MemberReport { applied: 3_000, ..whole },
+            MemberReport { history_from: 11, ..whole },
+            MemberReport { history_to: 100, ..whole },
+        ] {
+            assert!(!is_to_be_seated(&state, 12, &member, &lacks), "{lacks:?}");
+        }
+        let joining = Member { joining: true, ..member };
+        assert!(!is_to_be_seated(&state, 12, &joining, &whole));
+    }
+}

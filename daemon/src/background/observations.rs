@@ -1,0 +1,103 @@
+//! Tells the cluster what this node has seen, until its State has it.
+//!
+//! What waits is in the file `notices` ([`crate::local::observation_spool`]), so a node that stops without a
+//! master tells it after its next start.
+
+use crate::engine::Engine;
+use crate::engine::propose::propose_via_master;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::level;
+use tiebeam_core::observation::{Observation, ObservedEvent};
+use tiebeam_core::proposal::Body;
+
+/// Interval for collecting the counts of repeated logins and denials.
+const EVERY: Duration = Duration::from_secs(5);
+/// A fact about access waits this long for others, so that a flood makes few entries.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
+/// How soon that is tried again without a master.
+const AGAIN: Duration = Duration::from_secs(1);
+/// Longest wait for an entry that is in the log to be applied here.
+const APPLY_WAIT: Duration = Duration::from_secs(5);
+
+/// Keeps an event that this node sees now, and tells it soon.
+pub fn event(engine: &Engine, seen: ObservedEvent) {
+    event_after(engine, engine.applied.state().applied, seen);
+}
+
+/// The same for an event that came when this node had applied the entry `after`. Below feature
+/// level 3 events wait in the file.
+pub fn event_after(engine: &Engine, after: u64, seen: ObservedEvent) {
+    drop(engine.observations.add(after, vec![Observation::Event(seen)]));
+}
+
+/// Proposes what waits, until the node stops.
+pub async fn run(engine: Arc<Engine>) {
+    let mut pause = EVERY;
+    loop {
+        let access_batch = async {
+            engine.observations.access_added().await;
+            tokio::time::sleep(BATCH_DELAY).await;
+        };
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = access_batch => {}
+            () = engine.observations.pressing() => {}
+            () = engine.stop.cancelled() => return,
+        }
+        engine.auth.collect_audit(false);
+        tokio::select! {
+            told = tell(&engine) => pause = if told { EVERY } else { AGAIN },
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Proposes all that is left: the node stops. What no master takes stays in the file.
+pub async fn flush(engine: &Engine) {
+    engine.auth.collect_audit(true);
+    if !tell(engine).await {
+        let count = engine.observations.count();
+        tracing::info!(count, "there is no master to tell: this is told after the next start");
+    }
+}
+
+/// Proposes what waits; false if no master takes it.
+async fn tell(engine: &Engine) -> bool {
+    let own = engine.identity.node_id;
+    loop {
+        let state = engine.applied.state();
+        if state.feature_level < level::RECORDED {
+            return tell_access(engine).await;
+        }
+        engine.observations.forget(state.told.get(&own));
+        let Some(told) = engine.observations.first(own, state.applied) else { return true };
+        let (file, last) = (told.file.clone(), told.rows.last().map_or(0, |row| row.number));
+        if !propose_via_master(engine, Body::Told(told)).await {
+            return false;
+        }
+        let mut applied = engine.applied.follow_applied();
+        let has_it = |_: &u64| {
+            let state = engine.applied.state();
+            state.told.get(&own).is_some_and(|mark| mark.file == file && mark.number >= last)
+        };
+        if tokio::time::timeout(APPLY_WAIT, applied.wait_for(has_it)).await.is_err() {
+            return false;
+        }
+    }
+}
+
+/// Proposes facts about access to a cluster that takes nothing else yet.
+async fn tell_access(engine: &Engine) -> bool {
+    loop {
+        let told = engine.observations.first_access();
+        if told.is_empty() {
+            return true;
+        }
+        let facts = told.iter().map(|(_, fact)| fact.clone()).collect();
+        if !propose_via_master(engine, Body::Audit(facts)).await {
+            return false;
+        }
+        engine.observations.forget_access(&told);
+    }
+}

@@ -1,0 +1,335 @@
+//! Whose wall clock can be believed: this node's and the members', by the median of the voters.
+//!
+//! Members tell their clocks with their facts; they are kept by this node's monotonic clock, so
+//! that a step of its wall clock is not taken for one of a member that is away. Where fewer than
+//! three voters are known there is no majority of clocks: then this node's own clock is suspect if
+//! it has stepped since the daemon started. Nothing here sets a clock:
+//! a suspect clock is told in `/health`, in `cluster_info`, by a metric and, through `notices`, by
+//! an event; the certificates that a node with such a clock would renew or sign wait.
+//! `clock_accept` ends it: State keeps by how much it was off then, until that clock is right by
+//! itself.
+
+use crate::local::clock::wall_now;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+use tiebeam_core::State;
+use tiebeam_core::observation::CLOCK_SLACK_US;
+use tiebeam_proto::time::Time;
+
+/// A clock that differs by more is suspect.
+const SUSPECT_US: i64 = 60_000_000;
+/// Clocks of which the median says something.
+const QUORUM: usize = 3;
+
+/// What this node knows of the clocks.
+pub struct Clocks {
+    own: u32,
+    started: Instant,
+    started_us: i64,
+    /// By node id: its wall clock at the moment `started`, in microseconds.
+    begun_us: Mutex<BTreeMap<u32, i64>>,
+    told: Mutex<Vec<String>>,
+}
+
+impl Clocks {
+    /// Before anything was heard.
+    pub fn new(own: u32) -> Clocks {
+        Clocks {
+            own,
+            started: Instant::now(),
+            started_us: wall_now().0,
+            begun_us: Mutex::default(),
+            told: Mutex::default(),
+        }
+    }
+
+    /// A member has just told its wall clock, in microseconds.
+    pub fn note(&self, node: u32, theirs_us: i64) {
+        lock(&self.begun_us).insert(node, theirs_us.saturating_sub(self.monotonic_us()));
+    }
+
+    fn monotonic_us(&self) -> i64 {
+        i64::try_from(self.started.elapsed().as_micros()).unwrap_or(i64::MAX)
+    }
+
+    /// What is to be told of suspect clocks, this node's own first.
+    pub fn warnings(&self, state: &State) -> Vec<String> {
+        self.suspects(state, wall_now().0).into_iter().map(|one| one.text).collect()
+    }
+
+    /// With this node's wall clock at `wall_us`.
+    fn suspects(&self, state: &State, wall_us: i64) -> Vec<Suspect> {
+        let own_us = wall_us.saturating_sub(self.monotonic_us());
+        let stepped_us = own_us.saturating_sub(self.started_us);
+        suspects(state, self.own, &self.ahead_us(state, own_us), stepped_us)
+    }
+
+    /// By how many microseconds this node's clock is ahead of the true time, as far as anybody can
+    /// tell, also where that is too little to be suspect. A clock that was accepted is right.
+    pub fn error_us(&self, state: &State) -> i64 {
+        let is_accepted =
+            state.clocks.get(&self.own).is_some_and(|note| note.accepted_us.is_some());
+        let others = self.ahead_us(state, wall_now().0.saturating_sub(self.monotonic_us()));
+        let error = median(state, &others).map(i64::saturating_neg);
+        let error = error.filter(|us| !is_accepted && us.saturating_abs() > CLOCK_SLACK_US);
+        self.own_off_us(state).or(error).unwrap_or(0)
+    }
+
+    /// This node's wall clock, but no later than that of most voters: one clock that is ahead must
+    /// not end everybody's tokens. Without such a majority, a step ahead may be a machine that was
+    /// suspended, so it counts.
+    pub fn wall_for_expiry(&self, state: &State) -> Time {
+        let wall_us = wall_now().0;
+        let others = self.ahead_us(state, wall_us.saturating_sub(self.monotonic_us()));
+        let is_accepted =
+            state.clocks.get(&self.own).is_some_and(|note| note.accepted_us.is_some());
+        let behind_us = median(state, &others).filter(|us| !is_accepted && *us < -CLOCK_SLACK_US);
+        Time(wall_us.saturating_add(behind_us.unwrap_or(0)))
+    }
+
+    /// By how much each member's clock is ahead of this node's, which showed `own_us` at the start.
+    fn ahead_us(&self, state: &State, own_us: i64) -> BTreeMap<u32, i64> {
+        let mut ahead_us = lock(&self.begun_us).clone();
+        ahead_us.retain(|node, _| *node != self.own && state.members.contains_key(node));
+        ahead_us.values_mut().for_each(|begun_us| *begun_us = begun_us.saturating_sub(own_us));
+        ahead_us.insert(self.own, 0);
+        ahead_us
+    }
+
+    /// Writes to the log what has changed of the warnings.
+    pub fn tell(&self, state: &State) {
+        let (now, mut told) = (self.warnings(state), lock(&self.told));
+        // The seconds move on; whose clock it is does not.
+        if now.len() != told.len() {
+            now.iter().for_each(|warning| tracing::warn!(warning, "clock"));
+            if now.is_empty() {
+                tracing::info!("the clocks agree again");
+            }
+            *told = now;
+        }
+    }
+
+    /// Whether this node's own clock is suspect.
+    pub fn is_suspect(&self, state: &State) -> bool {
+        self.own_off_us(state).is_some()
+    }
+
+    /// Whether this node's own clock is right by itself, whatever was accepted of it.
+    pub fn is_right(&self, state: &State) -> bool {
+        !self.is_suspect(&State { clocks: Default::default(), ..state.clone() })
+    }
+
+    /// By how many microseconds this node's own clock is off, if it is suspect.
+    pub fn own_off_us(&self, state: &State) -> Option<i64> {
+        let suspects = self.suspects(state, wall_now().0);
+        suspects.into_iter().find(|one| one.node == self.own).map(|one| one.off_us)
+    }
+
+    /// By how many microseconds this node's wall clock is ahead of another node's; `None` if that
+    /// one was not heard yet. It is off by the time that a message takes.
+    pub fn ahead_of(&self, node: u32) -> Option<i64> {
+        if node == self.own {
+            return Some(0);
+        }
+        let begun_us = *lock(&self.begun_us).get(&node)?;
+        Some(wall_now().0.saturating_sub(self.monotonic_us()).saturating_sub(begun_us))
+    }
+
+    /// Whether enough clocks were heard to say anything of one's own.
+    pub fn knows_enough(&self, state: &State) -> bool {
+        let heard = lock(&self.begun_us);
+        let known = |(node, _): &(u32, _)| *node == self.own || heard.contains_key(node);
+        state.voters().filter(known).count() >= QUORUM.min(state.voters().count())
+    }
+}
+
+/// A clock that is suspect.
+struct Suspect {
+    node: u32,
+    off_us: i64,
+    text: String,
+}
+
+/// How a warning of this node's own clock begins.
+const OWN: &str = "clock: the wall clock of this node";
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether a clock is off by more than is believed, and it is not what was accepted of it.
+fn is_off(state: &State, node: u32, off_us: i64) -> bool {
+    let accepted = state.clocks.get(&node).and_then(|note| note.accepted_us);
+    let far = |from: i64| off_us.saturating_sub(from).saturating_abs() > SUSPECT_US;
+    far(0) && accepted.is_none_or(far)
+}
+
+/// The median of the voters' clocks, if enough of them are known.
+fn median(state: &State, ahead_us: &BTreeMap<u32, i64>) -> Option<i64> {
+    let voters = state.voters().filter_map(|(node, _)| ahead_us.get(&node).copied());
+    let mut voters: Vec<i64> = voters.collect();
+    voters.sort_unstable();
+    // Of an even number the lower one: the two in the middle differ only if the halves do.
+    (voters.len() >= QUORUM).then(|| voters[(voters.len() - 1) / 2])
+}
+
+/// `ahead_us` has this node with 0.
+fn suspects(
+    state: &State,
+    own: u32,
+    ahead_us: &BTreeMap<u32, i64>,
+    stepped_us: i64,
+) -> Vec<Suspect> {
+    let Some(median) = median(state, ahead_us) else {
+        let text = format!("{OWN} stepped by {} s", stepped_us / 1_000_000);
+        let own = Suspect { node: own, off_us: stepped_us, text };
+        return Vec::from_iter(is_off(state, own.node, stepped_us).then_some(own));
+    };
+    let mut found = Vec::new();
+    for (node, ahead) in ahead_us {
+        let off_us = ahead.saturating_sub(median);
+        if !is_off(state, *node, off_us) {
+            continue;
+        }
+        let seconds = off_us.unsigned_abs() / 1_000_000;
+        let way = if off_us > 0 { "ahead of" } else { "behind" };
+        let rest = format!("is {seconds} s {way} the median of the voters'");
+        if *node == own {
+            found.insert(0, Suspect { node: own, off_us, text: format!("{OWN} {rest}") });
+        } else {
+            let text = format!("clock: the wall clock of node {node} {rest}");
+            found.push(Suspect { node: *node, off_us, text });
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_core::notice::ClockNote;
+    use tiebeam_core::state::Member;
+
+    fn texts(found: Vec<Suspect>) -> Vec<String> {
+        found.into_iter().map(|one| one.text).collect()
+    }
+
+    const YEAR_US: i64 = 31_536_000_000_000;
+
+    fn state(voters: &[u32]) -> State {
+        let member = |node: &u32| Member {
+            raft_id: u64::from(*node) << 16 | 1,
+            key_hash: String::new(),
+            voter: true,
+            joining: false,
+            since: 0,
+        };
+        let members = voters.iter().map(|node| (*node, member(node))).collect();
+        State { members, ..State::default() }
+    }
+
+    #[test]
+    fn the_clock_that_is_told_of_is_the_one_that_differs_from_most() {
+        let three = state(&[11, 12, 13]);
+        let clocks = |others: &[(u32, i64)]| {
+            let mut all: BTreeMap<u32, i64> = others.iter().copied().collect();
+            all.insert(11, 0);
+            texts(suspects(&three, 11, &all, 0))
+        };
+        assert!(clocks(&[(12, 59_000_000), (13, -1_000)]).is_empty());
+        let other = clocks(&[(12, 10 * YEAR_US), (13, 1_000)]);
+        assert_eq!(other.len(), 1);
+        assert!(other[0].contains("node 12 is 31535999"), "{other:?}");
+        assert!(other[0].contains("s ahead of"), "{other:?}");
+        let own = clocks(&[(12, -10 * YEAR_US), (13, -10 * YEAR_US)]);
+        assert_eq!(own.len(), 1, "{own:?}");
+        assert!(own[0].starts_with(OWN) && own[0].contains("ahead of"), "{own:?}");
+    }
+
+    #[test]
+    fn with_fewer_than_three_voters_a_step_is_what_tells() {
+        let (two, own) = (state(&[11, 12]), BTreeMap::from([(11, 0), (12, YEAR_US)]));
+        assert!(suspects(&two, 11, &own, 59_000_000).is_empty());
+        let stepped = |us| texts(suspects(&two, 11, &own, us));
+        assert!(stepped(61_000_000)[0].contains("stepped by 61 s"));
+        assert!(stepped(-61_000_000)[0].contains("stepped by -61 s"));
+        let one = BTreeMap::from([(11, 0)]);
+        assert!(suspects(&state(&[11, 12, 13]), 11, &one, 0).is_empty(), "nobody was heard yet");
+    }
+
+    #[test]
+    fn a_clock_that_was_accepted_is_believed_until_it_moves() {
+        let mut three = state(&[11, 12, 13]);
+        let others = BTreeMap::from([(11, 0), (12, -YEAR_US), (13, -YEAR_US)]);
+        assert_eq!(suspects(&three, 11, &others, 0)[0].off_us, YEAR_US);
+        let note = |accepted_us| ClockNote { accepted_us: Some(accepted_us), suspect_s: None };
+        three.clocks.insert(11, note(YEAR_US + 59_000_000));
+        assert!(suspects(&three, 11, &others, 0).is_empty());
+        three.clocks.insert(11, note(YEAR_US + 61_000_000));
+        assert_eq!(suspects(&three, 11, &others, 0).len(), 1);
+        let right = BTreeMap::from([(11, 0), (12, 0), (13, 0)]);
+        assert!(suspects(&three, 11, &right, 0).is_empty(), "one that was put right is right");
+    }
+
+    #[test]
+    fn a_clock_that_was_accepted_is_not_right_by_itself() {
+        let clocks = Clocks::new(11);
+        let mut three = state(&[11, 12, 13]);
+        let off = |ahead_us: i64| {
+            for node in [12, 13] {
+                clocks.note(node, wall_now().0 - ahead_us);
+            }
+        };
+        off(YEAR_US);
+        let note = ClockNote { accepted_us: Some(YEAR_US), suspect_s: None };
+        three.clocks.insert(11, note);
+        assert!(!clocks.is_suspect(&three) && !clocks.is_right(&three), "believed, but off");
+        off(0);
+        assert!(!clocks.is_suspect(&three) && clocks.is_right(&three), "put right");
+    }
+
+    #[test]
+    fn a_step_of_the_own_clock_is_not_blamed_on_those_who_are_away() {
+        let (clocks, three) = (Clocks::new(11), state(&[11, 12, 13]));
+        let now_us = wall_now().0;
+        clocks.note(12, now_us);
+        clocks.note(13, now_us);
+        let found = clocks.suspects(&three, now_us + YEAR_US);
+        assert_eq!(found.iter().map(|one| one.node).collect::<Vec<_>>(), [11]);
+        assert!(found[0].off_us > YEAR_US - SUSPECT_US);
+        assert!(clocks.suspects(&three, now_us).is_empty());
+    }
+
+    #[test]
+    fn the_master_s_clock_is_compared_with_the_own_one() {
+        let clocks = Clocks::new(11);
+        assert_eq!((clocks.ahead_of(11), clocks.ahead_of(12)), (Some(0), None));
+        clocks.note(12, wall_now().0 - YEAR_US);
+        let ahead_us = clocks.ahead_of(12).unwrap();
+        assert!((ahead_us - YEAR_US).abs() < SUSPECT_US, "{ahead_us}");
+    }
+
+    #[test]
+    fn a_clock_that_is_ahead_of_the_others_ends_no_token() {
+        let clocks = Clocks::new(11);
+        let three = state(&[11, 12, 13]);
+        let right_us = wall_now().0 - YEAR_US;
+        clocks.note(12, right_us);
+        assert!(clocks.wall_for_expiry(&three).0 >= right_us + YEAR_US, "one other is no majority");
+        clocks.note(13, right_us);
+        assert!((clocks.wall_for_expiry(&three).0 - right_us).abs() < SUSPECT_US);
+    }
+
+    #[test]
+    fn what_a_removed_member_told_is_forgotten() {
+        let clocks = Clocks::new(11);
+        assert!(!clocks.knows_enough(&state(&[11, 12, 13])) && clocks.knows_enough(&state(&[11])));
+        for (node, theirs) in [(12, wall_now().0), (13, wall_now().0), (14, 0)] {
+            clocks.note(node, theirs);
+        }
+        assert_eq!(clocks.warnings(&state(&[11, 12, 13, 14])).len(), 1);
+        assert!(clocks.warnings(&state(&[11, 12, 13])).is_empty());
+        assert!(!clocks.is_suspect(&state(&[11, 12, 13, 14])), "it is another's");
+    }
+}

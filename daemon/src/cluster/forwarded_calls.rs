@@ -1,0 +1,78 @@
+//! Calls that members passed on and that wait here, on the master: each can be told that its member
+//! drains, and is answered then as if this node did.
+
+use super::lock;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use tiebeam_proto::limits::WAITING_PER_NODE_MAX;
+use tokio_util::sync::CancellationToken;
+
+/// The calls by the member's raft id and its number for the call.
+#[derive(Default)]
+pub struct ForwardedCalls {
+    running: Mutex<BTreeMap<(u64, u64), CancellationToken>>,
+}
+
+/// A call that runs; it can be stopped until this is dropped.
+pub struct ForwardedCallGuard<'a> {
+    passed: &'a ForwardedCalls,
+    key: (u64, u64),
+}
+
+impl ForwardedCalls {
+    /// Keeps the stop of a call while it runs. `None` if there are as many already as may wait on a
+    /// node, or if the member gave no number: that one goes on until its member gives it up.
+    pub fn begin(
+        &self,
+        member: u64,
+        number: u64,
+        stop: &CancellationToken,
+    ) -> Option<ForwardedCallGuard<'_>> {
+        let mut running = lock(&self.running);
+        let key = (member, number);
+        if number == 0 || running.len() >= WAITING_PER_NODE_MAX || running.contains_key(&key) {
+            return None;
+        }
+        running.insert(key, stop.clone());
+        Some(ForwardedCallGuard { passed: self, key })
+    }
+
+    /// Stops the waiting of a member's call; false if no such call runs, or not yet.
+    pub fn stop(&self, member: u64, number: u64) -> bool {
+        let found = lock(&self.running).get(&(member, number)).cloned();
+        // Outside the lock: this wakes who waits.
+        found.inspect(CancellationToken::cancel).is_some()
+    }
+}
+
+impl Drop for ForwardedCallGuard<'_> {
+    fn drop(&mut self) {
+        lock(&self.passed.running).remove(&self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_is_stopped_by_its_member_while_it_runs() {
+        let (passed, stop) = (ForwardedCalls::default(), CancellationToken::new());
+        assert!(!passed.stop(1, 7), "the stop may overtake the call");
+        let running = passed.begin(1, 7, &stop);
+        assert!(running.is_some() && passed.begin(1, 7, &stop).is_none());
+        assert!(!passed.stop(2, 7) && !stop.is_cancelled(), "another member's call");
+        assert!(passed.stop(1, 7) && stop.is_cancelled());
+        drop(running);
+        assert!(!passed.stop(1, 7) && lock(&passed.running).is_empty());
+    }
+
+    #[test]
+    fn there_is_a_bound_and_a_call_without_a_number_is_not_kept() {
+        let (passed, stop) = (ForwardedCalls::default(), CancellationToken::new());
+        assert!(passed.begin(1, 0, &stop).is_none());
+        let most = WAITING_PER_NODE_MAX as u64;
+        let all: Vec<_> = (1..=most).map(|number| passed.begin(1, number, &stop)).collect();
+        assert!(all.iter().all(Option::is_some) && passed.begin(1, most + 1, &stop).is_none());
+    }
+}

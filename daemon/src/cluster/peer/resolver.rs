@@ -1,0 +1,96 @@
+//! Where the name of a member leads. A look-up has its own limit, apart from that of a connection:
+//! with a nameserver that is silent it takes five seconds, and then it is answered by the next one.
+//!
+//! The number that a name led to when the last connection was made is kept, and used where the
+//! look-up takes longer or fails. One look-up goes on at a time: each takes one of the few threads
+//! for blocking work.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::PoisonError;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// How long a look-up may take: two nameservers that are silent, and one that answers.
+const LOOK_UP: Duration = Duration::from_secs(15);
+/// The same where it is known to which number the name led last.
+const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);
+
+/// A look-up, and for which address.
+type Asked = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
+
+/// The names of one member.
+#[derive(Debug, Default)]
+pub struct Resolver {
+    asked: tokio::sync::Mutex<Option<Asked>>,
+    worked: std::sync::Mutex<Option<(String, SocketAddr)>>,
+}
+
+impl Resolver {
+    /// The numbers that `host:port` leads to.
+    ///
+    /// # Errors
+    /// There is no such name, or nobody says so in time.
+    pub async fn find(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(number) = address.parse() {
+            return Ok(vec![number]);
+        }
+        let known = self.known(address);
+        let limit = if known.is_some() { LOOK_UP_AGAIN } else { LOOK_UP };
+        match (self.look_up(address, limit).await, known) {
+            (Ok(found), _) => Ok(found),
+            (Err(_), Some(known)) => Ok(vec![known]),
+            (Err(error), None) => Err(error),
+        }
+    }
+
+    /// `address` led to this number, and somebody was there.
+    pub fn worked(&self, address: &str, number: SocketAddr) {
+        let mut worked = self.worked.lock().unwrap_or_else(PoisonError::into_inner);
+        *worked = Some((address.to_owned(), number));
+    }
+
+    fn known(&self, address: &str) -> Option<SocketAddr> {
+        let worked = self.worked.lock().unwrap_or_else(PoisonError::into_inner);
+        worked.as_ref().filter(|(name, _)| name == address).map(|(_, number)| *number)
+    }
+
+    /// Asks, or goes on waiting for what was asked before.
+    async fn look_up(&self, address: &str, limit: Duration) -> io::Result<Vec<SocketAddr>> {
+        let mut asked = self.asked.lock().await;
+        let (_, task) = match &mut *asked {
+            Some(one) if one.0 == address => one,
+            none_or_other => {
+                let name = address.to_owned();
+                let task = tokio::spawn(async move {
+                    tokio::net::lookup_host(name).await.map(Iterator::collect)
+                });
+                none_or_other.insert((address.to_owned(), task))
+            }
+        };
+        let Ok(found) = tokio::time::timeout(limit, task).await else {
+            let text = format!("no nameserver answered in {limit:?}");
+            return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+        };
+        *asked = None;
+        found.unwrap_or_else(|error| Err(io::Error::other(error)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn where_a_name_led_last_is_used_when_nobody_knows_the_name() {
+        let names = Resolver::default();
+        let number: SocketAddr = "127.0.0.9:7".parse().unwrap();
+        assert_eq!(names.find("127.0.0.9:7").await.unwrap(), [number], "a number is no name");
+        let name = "no-such-member.invalid:7";
+        assert!(names.find(name).await.is_err());
+        names.worked(name, number);
+        assert_eq!(names.find(name).await.unwrap(), [number]);
+        assert!(names.find("another.invalid:7").await.is_err(), "it is of another name");
+        assert!(names.find("localhost:7").await.unwrap().iter().all(|one| one.port() == 7));
+    }
+}

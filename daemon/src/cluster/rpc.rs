@@ -1,0 +1,159 @@
+//! Asking other members, by requests of the peer channel. What is asked, and what an answer means,
+//! is known where it is needed; `service/members.rs` is the other end.
+
+use super::Cluster;
+use crate::cluster::peer::PeerError;
+use bytes::Bytes;
+use http::{Method, Request};
+use http_body_util::{BodyExt, Full, Limited};
+use std::time::Duration;
+
+/// Longest wait for an answer that needs no work.
+pub const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// Bytes of an answer: a call's, the text of a file, the digests of a million outputs.
+pub const ANSWER_BYTES_MAX: usize = 128 << 20;
+
+/// Why a member did not give what it was asked for.
+#[derive(Debug, thiserror::Error)]
+pub enum RemoteError {
+    /// There is nobody to ask.
+    #[error("no other member is known")]
+    Nobody,
+    /// It was not reached, or did not answer.
+    #[error("the request failed")]
+    Request(#[source] PeerError),
+    /// Its answer broke off, or is longer than an answer may be.
+    #[error("the answer did not come whole")]
+    Body(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// It took too long.
+    #[error("there was no answer in time")]
+    Late,
+    /// It answered that it cannot.
+    #[error("a member answered {status}: {text}")]
+    Status {
+        /// The status.
+        status: u16,
+        /// What it said.
+        text: String,
+    },
+}
+
+/// A request for something.
+pub fn get(path: String) -> Request<Full<Bytes>> {
+    request(Method::GET, path, Bytes::new())
+}
+
+/// A request that brings something.
+pub fn post(path: String, body: impl Into<Bytes>) -> Request<Full<Bytes>> {
+    request(Method::POST, path, body.into())
+}
+
+fn request(method: Method, path: String, body: Bytes) -> Request<Full<Bytes>> {
+    let mut request = Request::new(Full::new(body));
+    *request.method_mut() = method;
+    // The paths are made here, from numbers and words.
+    *request.uri_mut() = path.parse().unwrap_or_default();
+    request
+}
+
+/// Reads the body of an answer, up to `bytes_max` bytes of it: a member that fails may send more.
+///
+/// # Errors
+/// It broke off, or is longer.
+pub async fn read<B>(
+    body: B,
+    bytes_max: usize,
+) -> Result<Bytes, Box<dyn std::error::Error + Send + Sync>>
+where
+    B: hyper::body::Body<Data = Bytes>,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    Ok(Limited::new(body, bytes_max).collect().await?.to_bytes())
+}
+
+impl Cluster {
+    /// Asks one member and reads the whole answer, within `limit`.
+    ///
+    /// # Errors
+    /// [`RemoteError`]; a status other than 200 is one.
+    pub async fn request_peer(
+        &self,
+        member: u64,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Bytes, RemoteError> {
+        self.request_peer_limited(member, request, limit, ANSWER_BYTES_MAX).await
+    }
+
+    /// The same, for an answer of at most so many bytes.
+    ///
+    /// # Errors
+    /// As [`Cluster::request_peer`].
+    pub async fn request_peer_limited(
+        &self,
+        member: u64,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+        bytes_max: usize,
+    ) -> Result<Bytes, RemoteError> {
+        let peers = self.peers().ok_or(RemoteError::Nobody)?;
+        let asked = async {
+            let answer = peers.request(member, request).await.map_err(RemoteError::Request)?;
+            let status = answer.status();
+            let body = read(answer.into_body(), bytes_max).await.map_err(RemoteError::Body)?;
+            if status.is_success() {
+                return Ok(body);
+            }
+            let text = String::from_utf8_lossy(&body).chars().take(200).collect();
+            Err(RemoteError::Status { status: status.as_u16(), text })
+        };
+        tokio::time::timeout(limit, asked).await.unwrap_or(Err(RemoteError::Late))
+    }
+
+    /// The other members, the master first, then those that are online.
+    pub fn others(&self) -> Vec<u64> {
+        let leader = self.role.borrow().leader;
+        let state = self.applied.state();
+        let mut others: Vec<u64> = state.members.values().map(|member| member.raft_id).collect();
+        others.retain(|raft_id| *raft_id != self.raft_id);
+        others.sort_by_key(|raft_id| (Some(*raft_id) != leader, !self.is_online(*raft_id)));
+        others
+    }
+
+    /// Asks members in turn until one gives what is asked for.
+    ///
+    /// # Errors
+    /// The last one's; none gives it.
+    pub async fn request_any_peer(
+        &self,
+        path: String,
+        limit: Duration,
+    ) -> Result<Bytes, RemoteError> {
+        let mut last = RemoteError::Nobody;
+        for member in self.others() {
+            match self.request_peer(member, get(path.clone()), limit).await {
+                Ok(body) => return Ok(body),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    /// The master, if it is another node.
+    pub fn master_elsewhere(&self) -> Option<u64> {
+        let leader = self.role.borrow().leader?;
+        (leader != self.raft_id).then_some(leader)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_answer_is_read_up_to_its_bound() {
+        let body = || Full::new(Bytes::from_static(b"12345"));
+        assert_eq!(read(body(), 5).await.unwrap(), "12345");
+        assert!(read(body(), 4).await.is_err());
+    }
+}

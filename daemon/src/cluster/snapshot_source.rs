@@ -1,0 +1,112 @@
+//! Snapshot files that members fetch: one that was begun can be read to its end, although newer
+//! ones have taken its place on the disk meanwhile. Under load that takes seconds, on a slow line
+//! the fetch takes longer.
+
+use super::lock;
+use crate::local::disk::DataDisk;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
+use tiebeam_replica::snapshot::{self, snapshot_path};
+
+/// How long a file stays open after a piece of it: one that was removed takes room until then.
+pub const KEPT_FOR: Duration = Duration::from_secs(30);
+
+/// The files by index, and when each was asked for last.
+#[derive(Default)]
+pub struct OpenSnapshots(Mutex<BTreeMap<u64, (Arc<File>, Instant)>>);
+
+impl OpenSnapshots {
+    /// The snapshot at `index`, whose name is or was `path`.
+    ///
+    /// # Errors
+    /// There is no such file, and none is open.
+    pub fn file(&self, index: u64, path: &Path) -> io::Result<Arc<File>> {
+        let mut files = lock(&self.0);
+        let file = match files.get(&index) {
+            Some((file, _)) => file.clone(),
+            None => Arc::new(File::open(path)?),
+        };
+        files.insert(index, (file.clone(), Instant::now()));
+        Ok(file)
+    }
+
+    /// Whether somebody fetches the snapshot at `index` now.
+    pub fn is_open(&self, index: u64) -> bool {
+        lock(&self.0).contains_key(&index)
+    }
+
+    /// Closes the files that nobody has asked for since.
+    pub fn close_unused(&self, kept_for: Duration) {
+        lock(&self.0).retain(|_, (_, asked)| asked.elapsed() < kept_for);
+    }
+}
+
+/// Whether the snapshot at `index` is there and is not what was written, or the disk does not give
+/// it. Who fetches it would find that out on the way, and begin anew, again and again.
+pub fn is_damaged(data: &Path, index: u64) -> bool {
+    let read = snapshot::read(&mut DataDisk::new(data), &snapshot_path(SNAPSHOT_FOLDER, index));
+    read.is_err_and(|error| error.finding().is_some())
+}
+
+/// Whether there is no newer snapshot than the one at `index`.
+pub fn is_newest(data: &Path, index: u64) -> bool {
+    let all = snapshot::indices(&mut DataDisk::new(data), SNAPSHOT_FOLDER);
+    all.is_ok_and(|all| all.last() == Some(&index))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::FileExt;
+    use tiebeam_replica::LogPosition;
+    use tiebeam_replica::snapshot::SnapshotMeta;
+    use tiebeamd_store::durable::scratch::Folder;
+
+    #[test]
+    fn a_snapshot_that_is_not_what_was_written_is_found_out() {
+        let (folder, mark) = (Folder::new(), LogPosition { index: 7, term: 1 });
+        let (data, meta) = (folder.path(), SnapshotMeta { mark, ..SnapshotMeta::default() });
+        snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta.clone(), b"state")
+            .expect("saved");
+        assert!(!is_damaged(data, 7));
+        let path = data.join(snapshot_path(SNAPSHOT_FOLDER, 7));
+        let mut bytes = std::fs::read(&path).expect("read");
+        *bytes.last_mut().expect("a byte") ^= 1;
+        std::fs::write(&path, bytes).expect("written");
+        assert!(is_damaged(data, 7));
+        assert!(!is_damaged(data, 8), "it is not there");
+        assert!(is_newest(data, 7) && !is_newest(data, 6));
+        // Of a folder the disk gives no more than of a bad sector.
+        std::fs::create_dir(data.join(snapshot_path(SNAPSHOT_FOLDER, 9))).expect("made");
+        assert!(is_damaged(data, 9));
+        snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, b"state").expect("saved");
+        let load = || snapshot::load(&mut DataDisk::new(data), SNAPSHOT_FOLDER);
+        let loaded = load().expect("an older one serves");
+        assert_eq!(
+            (loaded.snapshot.map(|one| one.meta.mark), loaded.findings.len()),
+            (Some(mark), 1)
+        );
+        std::fs::remove_file(path).expect("removed");
+        assert!(load().is_err(), "it may be given with the next start");
+    }
+
+    #[test]
+    fn a_snapshot_that_is_being_fetched_can_be_read_to_its_end() {
+        let (folder, given) = (Folder::new(), OpenSnapshots::default());
+        let path = folder.path().join("snap-7");
+        std::fs::write(&path, b"piece").expect("written");
+        assert!(given.file(7, &path).is_ok());
+        std::fs::remove_file(&path).expect("a newer one took its place");
+        given.close_unused(KEPT_FOR);
+        let mut piece = [0; 5];
+        given.file(7, &path).and_then(|file| file.read_exact_at(&mut piece, 0)).expect("read");
+        assert_eq!(&piece, b"piece");
+        given.close_unused(Duration::ZERO);
+        assert!(given.file(7, &path).is_err(), "nobody fetches it any more");
+    }
+}

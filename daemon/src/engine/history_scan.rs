@@ -1,0 +1,362 @@
+//! Scans the history of this node for `what_happened` and `config_log`.
+//!
+//! The indexes tell which records belong to a period or made a revision, and only those are read.
+//! Where the master's clock was set, the records before that step have other times than they should
+//! have. So a period is looked for between each two steps, shifted by the offset there.
+
+use super::Engine;
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::account::Viewer;
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::reader::{
+    ChangeQuery, Coverage, FoundRecord, HistoryReader, RecordQuery, Visitor,
+};
+use tiebeam_proto::limits::{CHANGES_SCANNED_MAX, RECORDS_READ_MAX};
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::Seen;
+use tiebeam_proto::{Outcome, canonical, report};
+use tiebeamd_store::history::{
+    Filter, HistoryError, IndexFields, PAGE_RECORDS_MAX, Subjects, changes_path,
+};
+
+/// By how much the time in an index may differ from the time in an answer. A change is indexed by
+/// its committed stamp, and what a node saw by itself is placed among its neighbours.
+const MARGIN_US: i64 = 60_000_000;
+/// Times that are off by less are not corrected.
+const EXACT_US: i64 = 1_000_000;
+/// Steps of the clock by which times are corrected.
+const STEPS_MAX: usize = 1000;
+/// Changes that wait to be sorted. One entry archives many, in the order of their job ids.
+const UNSORTED_MAX: usize = 20_000;
+/// Pages of jobs of one name that are looked through for one that went well.
+const PAGES: usize = 20;
+
+/// The history up to one State.
+pub struct Reader<'a> {
+    engine: &'a Engine,
+    state: Arc<State>,
+    /// By how much the master's clock is ahead now.
+    off_us: i64,
+    steps: OnceCell<Vec<(u64, Seen)>>,
+}
+
+/// The records between two steps of the clock.
+struct Stretch {
+    first: u64,
+    last: u64,
+    off_us: i64,
+    /// The time of the step that ends it, and the offset from then on.
+    next: Option<(Time, i64)>,
+}
+
+impl Stretch {
+    /// The offset by which a record is in the period, if it may be. A step is recorded a moment
+    /// late, so the last records before it may have the new time.
+    fn offset_in(&self, query: &RecordQuery, facts: &IndexFields) -> Option<i64> {
+        let ended = facts.ended_by_master();
+        let is_after_step = |(step, _): &(Time, i64)| {
+            (-EXACT_US..MARGIN_US).contains(&ended.saturating_sub(step.0))
+        };
+        let next = self.next.filter(is_after_step).map(|(_, off_us)| off_us);
+        [self.off_us].into_iter().chain(next).find(|off_us| {
+            let (begun, slack) =
+                if facts.job().is_some() { (facts.begun, 0) } else { (ended, MARGIN_US) };
+            let off_us = if off_us.saturating_abs() > EXACT_US { *off_us } else { 0 };
+            query.since.is_none_or(|since| ended.saturating_sub(off_us) + slack >= since.0)
+                && query.until.is_none_or(|until| begun.saturating_sub(off_us) - slack <= until.0)
+        })
+    }
+
+    fn filter(&self, query: &RecordQuery) -> Filter {
+        let next_us = self.next.map_or(self.off_us, |(_, off_us)| off_us);
+        let shifted = |time: Time, by_us: i64| Time(time.0.saturating_add(by_us));
+        Filter {
+            since: query.since.map(|since| shifted(since, self.off_us.min(next_us) - MARGIN_US)),
+            until: query.until.map(|until| shifted(until, self.off_us.max(next_us) + MARGIN_US)),
+            subjects: match query.events {
+                [] => Subjects::Notable,
+                words => Subjects::Events(words),
+            },
+            name: query.name.map(str::to_owned),
+            node: query.node,
+            first_record: self.first,
+            ..Filter::default()
+        }
+    }
+}
+
+fn unreadable(error: HistoryError) -> JobError {
+    tracing::error!(error = %report::chain(&error), "cannot read the history");
+    JobError::failed("the history cannot be read; history_verify says where")
+}
+
+impl<'a> Reader<'a> {
+    /// The history as of now.
+    pub fn new(engine: &'a Engine, off_us: i64) -> Reader<'a> {
+        Reader { engine, state: engine.applied.state(), off_us, steps: OnceCell::new() }
+    }
+
+    /// Hands the facts of fitting records to `visit`, from the record `last` down.
+    fn walk<T>(
+        &self,
+        mut filter: Filter,
+        owner: Option<&Viewer>,
+        last: u64,
+        mut visit: impl FnMut(u64, IndexFields) -> Result<ControlFlow<T>, JobError>,
+    ) -> Result<ControlFlow<T>, JobError> {
+        filter.first_own_job = owner.map_or(0, |owner| owner.first_job);
+        let user = owner.map(|owner| owner.user.as_str());
+        let mut next = Some(last);
+        while let Some(last) = next {
+            let page = self.engine.history.find(&filter, user, last, PAGE_RECORDS_MAX);
+            let page = page.map_err(unreadable)?;
+            for (index, facts) in page.records {
+                if let Break(end) = visit(index, facts)? {
+                    return Ok(Break(end));
+                }
+            }
+            next = page.next;
+        }
+        Ok(Continue(()))
+    }
+
+    /// As [`Reader::walk`], with the changes that were stamped after the end of the filter.
+    fn walk_period<T>(
+        &self,
+        filter: Filter,
+        owner: Option<&Viewer>,
+        last: u64,
+        mut visit: impl FnMut(u64, IndexFields) -> Result<ControlFlow<T>, JobError>,
+    ) -> Result<ControlFlow<T>, JobError> {
+        let until = filter.until.filter(|_| !matches!(filter.subjects, Subjects::Events(_)));
+        for (index, facts) in self.stamped_late(until, owner, last)? {
+            let fits = index >= filter.first_record
+                && filter.name.as_ref().is_none_or(|name| *name == facts.name);
+            if fits && let Break(end) = visit(index, facts)? {
+                return Ok(Break(end));
+            }
+        }
+        self.walk(filter, owner, last, visit)
+    }
+
+    fn canonical(&self, index: u64) -> Result<Option<Arc<[u8]>>, JobError> {
+        Ok(self.engine.history.record(index).map_err(unreadable)?.map(|record| record.canonical))
+    }
+
+    /// Changes that wait for their committed stamp, newest first, numbered behind the chain's head.
+    fn uncommitted(&self, owner: Option<&Viewer>) -> Vec<(u64, Arc<JobRecord>)> {
+        let records = super::records::uncommitted(&self.state);
+        let newest = self.state.chain.index + records.len() as u64;
+        let numbered = (0..=newest).rev().zip(records);
+        let is_visible =
+            |record: &JobRecord| owner.is_none_or(|owner| owner.owns(&record.user, &record.job));
+        numbered.filter(|(_, record)| is_visible(record)).collect()
+    }
+
+    /// The changes that ended by the end of a filter and are indexed later, newest first. The last
+    /// changes before an outage get their committed stamp only when the cluster is back.
+    fn stamped_late(
+        &self,
+        until: Option<Time>,
+        owner: Option<&Viewer>,
+        last: u64,
+    ) -> Result<Vec<(u64, IndexFields)>, JobError> {
+        let Some(until) = until else { return Ok(Vec::new()) };
+        let history = &self.engine.history;
+        let filter =
+            Filter { subjects: Subjects::Changes, until: Some(until), ..Filter::default() };
+        let indexed = self.walk(filter, None, last, |_, facts| Ok(Break(facts.revision)))?;
+        let mut late = Vec::new();
+        for revision in indexed.break_value().flatten().unwrap_or(1) + 1.. {
+            let Some(record) = history.revision(revision).map_err(unreadable)? else { break };
+            let seen = Seen::read(&record.canonical);
+            if seen.at() > until || record.link.index > last {
+                break;
+            }
+            let facts = IndexFields::of(&record.canonical);
+            let job = seen.job.as_deref().unwrap_or_default();
+            if facts.ended > until.0 && owner.is_none_or(|owner| owner.owns(&facts.user, job)) {
+                late.push((record.link.index, facts));
+            }
+        }
+        late.reverse();
+        Ok(late)
+    }
+
+    /// Newest first.
+    fn stretches(&self) -> Result<Vec<Stretch>, JobError> {
+        let mut stretches = Vec::new();
+        let mut stretch =
+            Stretch { first: 0, last: self.state.chain.index, off_us: self.off_us, next: None };
+        for (index, step) in self.clock_steps()? {
+            let earlier = Stretch {
+                first: 0,
+                last: index.saturating_sub(1),
+                off_us: stretch.off_us.saturating_sub(step.clock_step_us().unwrap_or(0)),
+                next: Some((step.time, stretch.off_us)),
+            };
+            stretches.push(Stretch { first: *index, ..stretch });
+            stretch = earlier;
+        }
+        stretches.push(stretch);
+        Ok(stretches)
+    }
+
+    /// The coverage of a scan that has reached the oldest record.
+    fn coverage_since(&self, since: Option<Time>) -> Result<Coverage, JobError> {
+        let history = &self.engine.history;
+        let floor = self.state.chain.floor_index.max(1);
+        let time_from = |index: u64| {
+            let records = history.range(index, u64::MAX).map_err(unreadable)?;
+            Ok::<_, JobError>(records.first().map(|first| Seen::read(&first.canonical).at()))
+        };
+        if let Some((_, last_missing)) = history.gaps(floor).into_iter().max()
+            && time_from(last_missing + 1)?.is_none_or(|time| Some(time) > since)
+        {
+            return Ok(Coverage::Gap);
+        }
+        let oldest = if floor > 1 { time_from(floor)? } else { None };
+        Ok(oldest.filter(|time| Some(*time) > since).map_or(Coverage::Whole, Coverage::Deleted))
+    }
+}
+
+impl HistoryReader for Reader<'_> {
+    fn records(&self, query: &RecordQuery, visit: Visitor<'_>) -> Result<Coverage, JobError> {
+        let owner = query.owner.as_ref();
+        for (index, record) in self.uncommitted(owner) {
+            let fits =
+                query.events.is_empty() && query.name.is_none_or(|name| *name == *record.name);
+            let canonical = &canonical::of_sorted(&*record);
+            if fits && visit(FoundRecord { index, canonical, off_us: self.off_us }).is_break() {
+                return Ok(Coverage::Whole);
+            }
+        }
+        let mut count = 0;
+        for stretch in self.stretches()? {
+            let filter = stretch.filter(query);
+            let end = self.walk_period(filter, owner, stretch.last, |index, facts| {
+                let Some(off_us) = stretch.offset_in(query, &facts) else {
+                    return Ok(Continue(()));
+                };
+                let off_us = if off_us.saturating_abs() > EXACT_US { off_us } else { 0 };
+                count += 1;
+                if count > RECORDS_READ_MAX {
+                    let time = Time(facts.ended_by_master().saturating_sub(off_us));
+                    return Ok(Break(Coverage::Limit { time, revision: None }));
+                }
+                let Some(canonical) = self.canonical(index)? else { return Ok(Continue(())) };
+                Ok(visit(FoundRecord { index, canonical: &canonical, off_us })
+                    .map_break(|()| Coverage::Whole))
+            })?;
+            if let Break(coverage) = end {
+                return Ok(coverage);
+            }
+        }
+        self.coverage_since(query.since)
+    }
+
+    fn changes(&self, query: &ChangeQuery, visit: Visitor<'_>) -> Result<Coverage, JobError> {
+        let owner = query.owner.as_ref();
+        let last = query.last_revision.unwrap_or(u64::MAX);
+        let mut offer = |index: u64, canonical: &[u8]| {
+            if !changes_path(canonical, query.path.as_str()) {
+                return Continue(());
+            }
+            visit(FoundRecord { index, canonical, off_us: 0 }).map_break(|()| Coverage::Whole)
+        };
+        for (index, record) in self.uncommitted(owner) {
+            let revision = record.result.result_revision.unwrap_or(0);
+            if revision <= last && offer(index, &canonical::of_sorted(&*record)).is_break() {
+                return Ok(Coverage::Whole);
+            }
+        }
+        let mut count = 0;
+        let mut read = |revision: u64, (index, time): (u64, Time)| {
+            if revision < query.first_revision || Some(time) < query.since {
+                return Ok(Break(Coverage::Whole));
+            }
+            count += 1;
+            if count > CHANGES_SCANNED_MAX {
+                return Ok(Break(Coverage::Limit { time, revision: Some(revision + 1) }));
+            }
+            let canonical = self.canonical(index)?;
+            Ok::<_, JobError>(canonical.map_or(Continue(()), |bytes| offer(index, &bytes)))
+        };
+        let until = query.until.map(|until| Time(until.0.saturating_add(MARGIN_US)));
+        let filter = Filter { subjects: Subjects::Changes, until, ..Filter::default() };
+        let mut unsorted: BTreeMap<u64, (u64, Time)> = BTreeMap::new();
+        let mut expected = last.min(self.state.revision - self.state.uncommitted.len() as u64);
+        let end = self.walk_period(filter, owner, self.state.chain.index, |index, facts| {
+            let revision = facts.revision.filter(|revision| *revision <= last);
+            unsorted.extend(revision.map(|revision| (revision, (index, Time(facts.ended)))));
+            while unsorted.contains_key(&expected) || unsorted.len() > UNSORTED_MAX {
+                let Some((revision, place)) = unsorted.pop_last() else { break };
+                expected = revision.saturating_sub(1);
+                if let Break(coverage) = read(revision, place)? {
+                    return Ok(Break(coverage));
+                }
+            }
+            Ok(Continue(()))
+        })?;
+        if let Break(coverage) = end {
+            return Ok(coverage);
+        }
+        for (revision, place) in unsorted.into_iter().rev() {
+            if let Break(coverage) = read(revision, place)? {
+                return Ok(coverage);
+            }
+        }
+        self.coverage_since(query.since)
+    }
+
+    fn clock_steps(&self) -> Result<&[(u64, Seen)], JobError> {
+        if let Some(steps) = self.steps.get() {
+            return Ok(steps);
+        }
+        let mut steps = Vec::new();
+        let filter = Filter { subjects: Subjects::Events(&["clock_step"]), ..Filter::default() };
+        let _ = self.walk(filter, None, self.state.chain.index, |index, facts| {
+            // An old index lacks the word, and has the size of the step as the note.
+            if facts.note.parse::<i64>().is_ok() {
+                let seen = self.canonical(index)?.map(|canonical| Seen::read(&canonical));
+                steps.extend(seen.filter(|seen| seen.is("clock_step")).map(|seen| (index, seen)));
+            }
+            Ok(if steps.len() < STEPS_MAX { Continue(()) } else { Break(()) })
+        })?;
+        Ok(self.steps.get_or_init(|| steps))
+    }
+}
+
+/// The last job that went well before this one, was called alike and did the same.
+///
+/// # Errors
+/// The history cannot be read.
+pub fn worked_before(engine: &Arc<Engine>, job: &Seen) -> Result<Option<Seen>, HistoryError> {
+    let filter = Filter {
+        name: Some(job.name.clone()),
+        outcome: Some(Outcome::Ok),
+        until: Some(job.at()),
+        ..Filter::default()
+    };
+    let mut cursor = None;
+    for _ in 0..PAGES {
+        let page = engine.history.search(&filter, None, cursor.as_deref(), 200)?;
+        for id in page.records.iter().filter_map(|summary| summary["job"].as_str()) {
+            let record = engine.history.job(id)?;
+            let seen = record.map(|record| Seen::read(&record.canonical));
+            if let Some(seen) = seen.filter(|seen| seen.parameters == job.parameters) {
+                return Ok(Some(seen));
+            }
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    Ok(None)
+}

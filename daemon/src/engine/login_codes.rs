@@ -1,0 +1,50 @@
+//! Codes that stand for a login where a browser can send none: in a link. Each is good once, for a
+//! moment, and only on the member that made it.
+
+use crate::local::keys::cluster::random;
+use crate::local::keys::one_time_hash;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tiebeamd_front::service::Call;
+
+/// For a download, and for a login: that browser first warns of the certificate.
+const LIFE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(120));
+const PER_USER_MAX: usize = 64;
+
+/// What a code allows.
+pub struct Grant {
+    /// The call that asked for the code.
+    pub call: Call,
+    /// Job and command of a download; `None` for a login.
+    pub output: Option<(String, String)>,
+}
+
+/// Grants by the hash of their code.
+#[derive(Default)]
+pub struct LoginCodes(Mutex<BTreeMap<String, (Instant, Grant)>>);
+
+impl LoginCodes {
+    fn live(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, Grant)>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, (end, _)| Instant::now() < *end);
+        all
+    }
+
+    /// A new code, unless the user has too many.
+    pub fn issue(&self, grant: Grant) -> Option<String> {
+        let (mut all, code) = (self.live(), tiebeam_proto::canonical::hex(&random::<16>().ok()?));
+        let user = |grant: &Grant| grant.call.caller.as_ref().map(|caller| caller.user.clone());
+        if all.values().filter(|(_, other)| user(other) == user(&grant)).count() >= PER_USER_MAX {
+            return None;
+        }
+        let life = if grant.output.is_some() { LIFE.0 } else { LIFE.1 };
+        all.insert(one_time_hash(&code), (Instant::now() + life, grant));
+        Some(code)
+    }
+
+    /// Uses a code up.
+    pub fn redeem(&self, code: &str) -> Option<Grant> {
+        self.live().remove(&one_time_hash(code)).map(|(_, grant)| grant)
+    }
+}

@@ -1,0 +1,46 @@
+//! What this master owes and could not do: machines that are still held, feeds that nobody takes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+type Reasons = BTreeMap<(&'static str, String), String>;
+
+/// The last failure by kind and subject.
+#[derive(Clone, Default)]
+pub struct RetryErrors(Arc<Mutex<Reasons>>);
+
+/// One subject's place, which is given up when the task that retries ends.
+pub struct RetryErrorSlot(RetryErrors, (&'static str, String));
+
+impl RetryErrors {
+    fn reasons(&self) -> MutexGuard<'_, Reasons> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A place without a failure yet.
+    pub fn open(&self, kind: &'static str, subject: String) -> RetryErrorSlot {
+        RetryErrorSlot(self.clone(), (kind, subject))
+    }
+
+    /// Subject and reason of all failures of a kind.
+    pub fn of(&self, kind: &str) -> BTreeMap<String, String> {
+        let all = self.reasons();
+        all.iter()
+            .filter(|(key, _)| key.0 == kind)
+            .map(|(key, why)| (key.1.clone(), why.clone()))
+            .collect()
+    }
+}
+
+impl RetryErrorSlot {
+    /// Notes the newest failure.
+    pub fn note(&self, why: String) {
+        self.0.reasons().insert(self.1.clone(), why);
+    }
+}
+
+impl Drop for RetryErrorSlot {
+    fn drop(&mut self) {
+        self.0.reasons().remove(&self.1);
+    }
+}

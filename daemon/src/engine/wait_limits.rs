@@ -1,0 +1,89 @@
+//! How many calls wait for jobs: a bound per user and per node.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tiebeam_proto::limits::{WAITING_PER_NODE_MAX, WAITING_PER_USER_MAX};
+use tiebeam_proto::{ErrorCode, RpcError};
+
+/// The counts.
+#[derive(Default)]
+pub struct WaitLimits {
+    inner: Mutex<Counts>,
+}
+
+#[derive(Default)]
+struct Counts {
+    all: usize,
+    by_user: HashMap<String, usize>,
+}
+
+/// A call that waits; counted until this is dropped.
+pub struct WaitPermit {
+    waiting: Arc<WaitLimits>,
+    user: String,
+}
+
+impl WaitLimits {
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts one more call of `user`.
+    ///
+    /// # Errors
+    /// `too_busy` if that is one too many.
+    pub fn begin(self: &Arc<WaitLimits>, user: &str) -> Result<WaitPermit, RpcError> {
+        let mut counts = self.counts();
+        let of_user = counts.by_user.get(user).copied().unwrap_or(0);
+        if of_user >= WAITING_PER_USER_MAX || counts.all >= WAITING_PER_NODE_MAX {
+            let text = match of_user >= WAITING_PER_USER_MAX {
+                true => format!("{of_user} of your calls are waiting already"),
+                false => "too many calls are waiting on this node".to_owned(),
+            };
+            return Err(RpcError::new(ErrorCode::TooBusy, text)
+                .hint("start jobs with job_start and ask for their results later"));
+        }
+        counts.all += 1;
+        *counts.by_user.entry(user.to_owned()).or_default() += 1;
+        Ok(WaitPermit { waiting: self.clone(), user: user.to_owned() })
+    }
+
+    /// How many calls wait now.
+    pub fn count(&self) -> usize {
+        self.counts().all
+    }
+}
+
+impl Drop for WaitPermit {
+    fn drop(&mut self) {
+        let mut counts = self.waiting.counts();
+        counts.all -= 1;
+        if let Some(count) = counts.by_user.get_mut(&self.user) {
+            *count -= 1;
+            if *count == 0 {
+                counts.by_user.remove(&self.user);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_is_refused_for_others_is_not_told_of_own_calls() {
+        let waiting = Arc::new(WaitLimits::default());
+        let refused = |user: &str| waiting.begin(user).map(drop).map_err(|error| error.message);
+        let begin = |user: String| (0..WAITING_PER_USER_MAX).map(move |_| user.clone());
+        let users = WAITING_PER_NODE_MAX / WAITING_PER_USER_MAX;
+        let calls: Vec<WaitPermit> = (0..users)
+            .flat_map(|nth| begin(format!("user{nth}")))
+            .map(|user| waiting.begin(&user).expect("there is room"))
+            .collect();
+        assert_eq!(refused("user0"), Err("1000 of your calls are waiting already".to_owned()));
+        assert_eq!(refused("late"), Err("too many calls are waiting on this node".to_owned()));
+        drop(calls);
+        assert_eq!((waiting.count(), refused("late")), (0, Ok(())));
+    }
+}

@@ -1,0 +1,19 @@
+//! The node's own folder and machine: who it is, its keys, settings, clock and room on the disk.
+
+pub mod ca;
+pub mod cert_chain;
+pub mod certificate;
+pub mod clock;
+pub mod disk;
+pub mod disk_reserve;
+pub mod disk_space;
+pub mod hardening;
+pub mod identity;
+pub mod keys;
+pub mod last_run;
+pub mod logging;
+pub mod machine_id;
+pub mod observation_spool;
+pub mod restart;
+pub mod secret;
+pub mod settings;

@@ -1,0 +1,400 @@
+//! What this node saw by itself and the cluster may not know yet: the file `notices`.
+//!
+//! A row is appended and synced at once, so that a killed node tells it after its next start. It
+//! stays until the State of this node has it. Rows have numbers, and the file has a name made at
+//! random, by which State knows a row that comes twice ([`tiebeam_core::observation`]).
+//!
+//! A thread of its own writes: a disk that hangs or is full delays nobody here. What is not on disk
+//! is in memory all the same, and is told.
+
+use super::clock::wall_now;
+use super::keys::cluster::random;
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use tiebeam_core::observation::{Observation, ObservationBatch, ObservationCursor, ObservationRow};
+use tiebeam_proto::record::AuditRecord;
+use tiebeamd_store::durable;
+use tokio::sync::{Notify, oneshot};
+
+/// The file below the data folder.
+const NAME: &str = "notices";
+/// Rows that wait: some megabytes. Later facts about access are counted; events have as much room
+/// again.
+const ROWS_MAX: usize = 10_000;
+/// Rows that are told at once: what one entry of the log holds easily.
+const BATCH_MAX: usize = 1_000;
+/// The file is written anew when it has so many bytes and nothing waits.
+const BYTES_MAX: usize = 256 << 10;
+
+/// The first line of the file.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct SpoolHeader {
+    /// The file's name.
+    file: String,
+    /// The number of the next row.
+    next: u64,
+}
+
+/// The rows that wait.
+pub struct ObservationSpool {
+    waiting: Mutex<PendingRows>,
+    writer: mpsc::Sender<SpoolWrite>,
+    /// Whether the last write failed.
+    failed: Arc<AtomicBool>,
+    /// Fires when there is something to tell soon.
+    pressing: Notify,
+    access_added: Notify,
+}
+
+#[derive(Default)]
+struct PendingRows {
+    file: String,
+    next: u64,
+    rows: VecDeque<ObservationRow>,
+    /// What came when there was no room: one row for each kind of fact.
+    counts: BTreeMap<String, AuditRecord>,
+    /// Bytes in the file.
+    bytes: usize,
+}
+
+enum SpoolWrite {
+    /// Append these lines, and answer when they are durable.
+    Append(String, oneshot::Sender<()>),
+    /// Put this text in the place of the file.
+    Replace(String),
+}
+
+impl ObservationSpool {
+    /// The rows that an earlier run left in this data folder. What cannot be read is left out: the
+    /// end of the file may be torn.
+    pub fn open(data: &Path) -> ObservationSpool {
+        let path = data.join(NAME);
+        let text = std::fs::read(&path).unwrap_or_default();
+        let mut waiting = PendingRows::read(&String::from_utf8_lossy(&text)).unwrap_or_default();
+        if waiting.file.is_empty() {
+            let name = random::<8>().unwrap_or_default();
+            (waiting.file, waiting.next) = (tiebeam_proto::canonical::hex(&name), 1);
+        } else {
+            // On a full disk the last run told rows that it could not write. No run makes a row
+            // each microsecond, so the clock is above their numbers.
+            waiting.next = waiting.next.max(wall_now().0.unsigned_abs());
+        }
+        let (writer, orders) = mpsc::channel();
+        let failed = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&failed);
+        let thread = std::thread::Builder::new().name("notices".to_owned());
+        // Without the thread everything stays in memory, and is told from there.
+        let started = thread.spawn(move || write(&path, &orders, &flag));
+        failed.store(started.is_err(), Ordering::Relaxed);
+        let observations = ObservationSpool {
+            waiting: Mutex::new(waiting),
+            writer,
+            failed,
+            pressing: Notify::new(),
+            access_added: Notify::new(),
+        };
+        observations.write_anew(&mut observations.waiting());
+        observations
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, PendingRows> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps facts; `after` is the last entry that this node has applied. What comes back resolves
+    /// when they are on disk.
+    pub fn add(&self, after: u64, facts: Vec<Observation>) -> oneshot::Receiver<()> {
+        let (tell, told) = oneshot::channel();
+        let is_pressing = facts.iter().any(|fact| matches!(fact, Observation::Event(_)));
+        let has_access = facts.iter().any(|fact| matches!(fact, Observation::Access(_)));
+        let mut waiting = self.waiting();
+        let lines: String =
+            facts.into_iter().filter_map(|fact| waiting.keep(after, fact)).collect();
+        waiting.bytes += lines.len();
+        // The thread ends only with this value.
+        let _ = self.writer.send(SpoolWrite::Append(lines, tell));
+        drop(waiting);
+        if is_pressing {
+            self.pressing.notify_one();
+        } else if has_access {
+            self.access_added.notify_one();
+        }
+        told
+    }
+
+    /// Grows with each fact that is kept.
+    pub fn added(&self) -> u64 {
+        self.waiting().next
+    }
+
+    /// Resolves when everything that was added is on disk.
+    pub fn settled(&self) -> oneshot::Receiver<()> {
+        self.add(0, Vec::new())
+    }
+
+    /// Resolves when an event was added.
+    pub async fn pressing(&self) {
+        self.pressing.notified().await;
+    }
+
+    /// Resolves when a login or a denial was added.
+    pub async fn access_added(&self) {
+        self.access_added.notified().await;
+    }
+
+    /// Whether what is added is on disk.
+    pub fn is_written(&self) -> bool {
+        !self.failed.load(Ordering::Relaxed)
+    }
+
+    /// How many rows wait.
+    pub fn count(&self) -> usize {
+        let waiting = self.waiting();
+        waiting.rows.len() + waiting.counts.len()
+    }
+
+    /// The rows to tell next, for an entry of this node; `None` if nothing waits.
+    pub fn first(&self, node: u32, after: u64) -> Option<ObservationBatch> {
+        let mut waiting = self.waiting();
+        if waiting.rows.is_empty() {
+            let counts = std::mem::take(&mut waiting.counts).into_values();
+            let rows: Vec<Observation> = counts.map(Observation::Access).collect();
+            for fact in rows {
+                waiting.keep(after, fact);
+            }
+        }
+        let rows: Vec<ObservationRow> = waiting.rows.iter().take(BATCH_MAX).cloned().collect();
+        (!rows.is_empty()).then(|| ObservationBatch {
+            node,
+            file: waiting.file.clone(),
+            rows,
+            sent: wall_now(),
+        })
+    }
+
+    /// Lets go of the rows that State has.
+    pub fn forget(&self, mark: Option<&ObservationCursor>) {
+        let mut waiting = self.waiting();
+        let known = mark.filter(|mark| mark.file == waiting.file).map_or(0, |mark| mark.number);
+        waiting.rows.retain(|row| row.number > known);
+        if waiting.rows.is_empty() && waiting.bytes > BYTES_MAX {
+            self.write_anew(&mut waiting);
+        }
+    }
+
+    /// The first facts about access, for a cluster that does not take rows yet.
+    pub fn first_access(&self) -> Vec<(u64, AuditRecord)> {
+        let waiting = self.waiting();
+        let access = waiting.rows.iter().filter_map(|row| match &row.fact {
+            Observation::Access(fact) => Some((row.number, fact.clone())),
+            Observation::Event(_) => None,
+        });
+        access.take(BATCH_MAX).collect()
+    }
+
+    /// Lets go of these rows: the cluster has them, but does not know their numbers.
+    pub fn forget_access(&self, told: &[(u64, AuditRecord)]) {
+        let mut waiting = self.waiting();
+        waiting.rows.retain(|row| told.binary_search_by_key(&row.number, |one| one.0).is_err());
+        self.write_anew(&mut waiting);
+    }
+
+    fn write_anew(&self, waiting: &mut PendingRows) {
+        let text = waiting.text();
+        waiting.bytes = text.len();
+        let _ = self.writer.send(SpoolWrite::Replace(text));
+    }
+}
+
+impl PendingRows {
+    /// Reads the file; `None` if it does not begin as one.
+    fn read(text: &str) -> Option<PendingRows> {
+        let mut lines = text.lines();
+        let head: SpoolHeader = serde_json::from_str(lines.next()?).ok()?;
+        let rows = lines.filter_map(|line| serde_json::from_str::<ObservationRow>(line).ok());
+        let rows: VecDeque<ObservationRow> = rows.collect();
+        let next = rows.back().map_or(head.next, |row| row.number + 1);
+        Some(PendingRows { file: head.file, next, rows, ..PendingRows::default() })
+    }
+
+    fn text(&self) -> String {
+        let first = self.rows.front().map_or(self.next, |row| row.number);
+        let head = SpoolHeader { file: self.file.clone(), next: first };
+        let rows = self.rows.iter().map(line);
+        std::iter::once(line(&head)).chain(rows).collect()
+    }
+
+    /// Gives a fact its number and its line, if there is room.
+    fn keep(&mut self, after: u64, fact: Observation) -> Option<String> {
+        if let (true, Observation::Access(fact)) = (self.rows.len() >= ROWS_MAX, &fact) {
+            let (audit, format, time) = (fact.audit.clone(), fact.format, fact.time);
+            let none = AuditRecord { audit, format, time, ..AuditRecord::default() };
+            let sum = self.counts.entry(fact.audit.clone()).or_insert(none);
+            sum.count = sum.count.saturating_add(fact.count);
+            return None;
+        }
+        if self.rows.len() >= 2 * ROWS_MAX {
+            return None;
+        }
+        let row = ObservationRow { number: self.next, after, fact };
+        self.next += 1;
+        let text = line(&row);
+        self.rows.push_back(row);
+        Some(text)
+    }
+}
+
+fn line<T: serde::Serialize>(value: &T) -> String {
+    // Plain texts and numbers always have a JSON form.
+    let mut line = serde_json::to_string(value).unwrap_or_default();
+    line.push('\n');
+    line
+}
+
+/// Carries out orders until nobody gives any.
+fn write(path: &Path, orders: &mpsc::Receiver<SpoolWrite>, failed: &AtomicBool) {
+    let mut file: Option<File> = None;
+    while let Ok(order) = orders.recv() {
+        let (mut text, mut waiters) = (String::new(), Vec::new());
+        let mut next = Some(order);
+        let mut whole = None;
+        // Everything that waits is one write and one sync.
+        while let Some(order) = next {
+            match order {
+                SpoolWrite::Append(lines, tell) => {
+                    text.push_str(&lines);
+                    waiters.push(tell);
+                }
+                SpoolWrite::Replace(all) => {
+                    whole = Some(all);
+                    text.clear();
+                }
+            }
+            next = orders.try_recv().ok();
+        }
+        let written = put(path, &mut file, whole, &text);
+        if let Err(error) = &written
+            && !failed.load(Ordering::Relaxed)
+        {
+            tracing::warn!(%error, "what this node sees is in memory only");
+        }
+        failed.store(written.is_err(), Ordering::Relaxed);
+        if written.is_err() {
+            file = None;
+        }
+        for tell in waiters {
+            let _ = tell.send(());
+        }
+    }
+}
+
+fn put(path: &Path, file: &mut Option<File>, whole: Option<String>, text: &str) -> io::Result<()> {
+    if let Some(whole) = whole {
+        *file = None;
+        durable::replace(path, whole.as_bytes(), 0o600).map_err(|error| error.source)?;
+    }
+    if text.is_empty() {
+        return Ok(());
+    }
+    if file.is_none() {
+        // A write that failed may have left half a line.
+        file.insert(OpenOptions::new().append(true).mode(0o600).open(path)?).write_all(b"\n")?;
+    }
+    let Some(file) = file else { return Ok(()) };
+    file.write_all(text.as_bytes())?;
+    file.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_core::observation::ObservedEvent;
+    use tiebeamd_store::durable::scratch::Folder;
+
+    fn event(name: &str) -> Observation {
+        Observation::Event(ObservedEvent { event: name.into(), ..ObservedEvent::default() })
+    }
+
+    fn failed(nth: u64) -> Observation {
+        Observation::Access(AuditRecord {
+            audit: "login_failed".into(),
+            count: nth,
+            ..Default::default()
+        })
+    }
+
+    fn numbers(observations: &ObservationSpool) -> Vec<u64> {
+        let told = observations.first(11, 0);
+        told.into_iter().flat_map(|told| told.rows).map(|row| row.number).collect()
+    }
+
+    #[test]
+    fn what_a_killed_node_saw_is_there_after_its_start_until_state_has_it() {
+        let folder = Folder::new();
+        let observations = ObservationSpool::open(folder.path());
+        observations.add(7, vec![event("a"), failed(1)]).blocking_recv().unwrap();
+        observations.add(8, vec![event("b")]).blocking_recv().unwrap();
+        std::mem::forget(observations);
+        // A torn line at the end is none.
+        let path = folder.path().join(NAME);
+        let mut file = OpenOptions::new().append(true).open(&path).unwrap();
+        file.write_all(b"{\"number\":4,\"aft").unwrap();
+        let again = ObservationSpool::open(folder.path());
+        let told = again.first(11, 9).unwrap();
+        assert_eq!(
+            told.rows.iter().map(|row| (row.number, row.after)).collect::<Vec<_>>(),
+            [(1, 7), (2, 7), (3, 8)]
+        );
+        again.forget(Some(&ObservationCursor { file: "another".into(), number: 9 }));
+        assert_eq!(numbers(&again), [1, 2, 3]);
+        again.forget(Some(&ObservationCursor { file: told.file.clone(), number: 2 }));
+        assert_eq!(numbers(&again), [3]);
+        again.add(9, vec![event("c")]).blocking_recv().unwrap();
+        assert!(matches!(numbers(&again)[..], [3, new] if new > 1 << 40), "above unwritten ones");
+        let last = ObservationSpool::open(folder.path()).first(11, 9).unwrap();
+        assert_eq!(last.file, told.file);
+    }
+
+    #[test]
+    fn facts_without_room_are_counted_and_events_are_kept() {
+        let folder = Folder::new();
+        let observations = ObservationSpool::open(folder.path());
+        drop(observations.add(0, (0..ROWS_MAX as u64).map(|_| failed(1)).collect()));
+        drop(observations.add(0, vec![failed(3), event("a"), failed(4)]));
+        assert_eq!(observations.count(), ROWS_MAX + 2);
+        let mut rows = Vec::new();
+        while let Some(told) = observations.first(11, 0) {
+            let number = told.rows.last().unwrap().number;
+            observations.forget(Some(&ObservationCursor { file: told.file, number }));
+            rows.extend(told.rows);
+        }
+        assert_eq!(rows.len(), ROWS_MAX + 2);
+        let Some(Observation::Access(sum)) = rows.pop().map(|row| row.fact) else {
+            panic!("no sum")
+        };
+        assert_eq!(sum.count, 7);
+        assert!(rows.windows(2).all(|pair| pair[0].number + 1 == pair[1].number));
+    }
+
+    #[test]
+    fn before_the_level_facts_about_access_go_without_numbers() {
+        let folder = Folder::new();
+        let observations = ObservationSpool::open(folder.path());
+        observations.add(0, vec![failed(1), event("a"), failed(2)]).blocking_recv().unwrap();
+        let told = observations.first_access();
+        assert_eq!(told.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1, 3]);
+        observations.forget_access(&told);
+        assert_eq!(numbers(&observations), [2]);
+        observations.add(0, vec![event("b")]).blocking_recv().unwrap();
+        assert_eq!(
+            numbers(&ObservationSpool::open(folder.path())),
+            [2, 4],
+            "they are not told again"
+        );
+    }
+}

@@ -1,0 +1,127 @@
+//! A job's errands at the image files of a member.
+
+use crate::background::images::{self, with_image_store};
+use crate::cluster::rpc::{self, ANSWER_WAIT};
+use crate::engine::{Engine, probe};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tiebeam_devices::address::Address;
+use tiebeam_devices::firmware::image_requests::{
+    Attempt, ImageRequest, ImportRequest, ImportResult, LOAD_S, TransferState,
+};
+use tiebeam_proto::report;
+use tiebeamd_store::images::TransferMark;
+use tokio::io::AsyncWriteExt;
+
+/// Has a member do an errand.
+///
+/// # Errors
+/// Says why the member could not, or gave no word.
+pub async fn run(engine: &Engine, node: u32, image_request: ImageRequest) -> Result<Value, String> {
+    if node == engine.identity.node_id {
+        return handle_locally(engine, image_request).await;
+    }
+    let member = engine.applied.state().members.get(&node).ok_or("it is no member")?.raft_id;
+    let is_long = matches!(image_request, ImageRequest::Load(_) | ImageRequest::Keep(_));
+    let request = rpc::post("/errand".to_owned(), json!(image_request).to_string());
+    let limit = if is_long { Duration::from_secs(LOAD_S) } else { ANSWER_WAIT };
+    let falls_silent = async {
+        while engine.sleep_unless_stopped(Duration::from_secs(1)).await
+            && !engine.cluster.is_offline(node)
+        {}
+    };
+    let answer = tokio::select! {
+        answer = engine.cluster.request_peer(member, request, limit) => answer,
+        () = falls_silent => return Err("it does not answer".to_owned()),
+    };
+    serde_json::from_slice(&answer.map_err(|error| report::chain(&error))?)
+        .map_err(|error| error.to_string())?
+}
+
+/// Does an errand on this member.
+///
+/// # Errors
+/// Says why not.
+pub async fn handle_locally(engine: &Engine, request: ImageRequest) -> Result<Value, String> {
+    let serves = engine.settings.load().images.listen.is_some();
+    let done = match request {
+        ImageRequest::Load(order) => load(engine, *order).await.map(|loaded| json!(loaded)),
+        ImageRequest::Keep(file) => {
+            images::ensure_local(engine, &file).await.and(Ok(json!(serves)))
+        }
+        ImageRequest::Locate(bmc) => locate(engine, &bmc).await.map(|address| json!(address)),
+        ImageRequest::Count(attempt) => {
+            given(engine, attempt, false).await.map(|given| json!(given))
+        }
+        ImageRequest::Close(attempt) => {
+            given(engine, attempt, true).await.map(|given| json!(given))
+        }
+    };
+    done.map_err(|error| error.to_string())
+}
+
+/// What an attempt's marks are called. A restored cluster may number its jobs anew.
+pub fn mark_name(engine: &Engine, Attempt { job, nth }: Attempt) -> String {
+    format!("{}-{job}-{nth}", engine.applied.state().cluster.incarnation)
+}
+
+async fn given(engine: &Engine, attempt: Attempt, closes: bool) -> io::Result<TransferState> {
+    let name = mark_name(engine, attempt);
+    with_image_store(engine, move |image_store| {
+        if closes {
+            image_store.mark(&name, TransferMark::Closed)?;
+        }
+        Ok(
+            match (
+                image_store.is_marked(&name, TransferMark::Asked)?,
+                image_store.is_marked(&name, TransferMark::Whole)?,
+            ) {
+                (_, true) => TransferState::Whole,
+                (true, _) => TransferState::Part,
+                _ => TransferState::Nothing,
+            },
+        )
+    })
+    .await
+}
+
+/// BMCs often have no DNS, and see another address of this member than clients do.
+async fn locate(engine: &Engine, bmc: &Address) -> io::Result<SocketAddr> {
+    let settings = engine.settings.load().images.clone();
+    let own = settings
+        .advertise
+        .or(settings.listen)
+        .ok_or_else(|| io::Error::other("it has no images.listen"))?;
+    if !own.ip().is_unspecified() {
+        return Ok(own);
+    }
+    // Connecting a datagram socket sends nothing, and asks the routing table.
+    let socket = tokio::net::UdpSocket::bind((own.ip(), 0)).await?;
+    socket.connect((bmc.host.as_str(), own.port())).await?;
+    Ok(SocketAddr::new(socket.local_addr()?.ip().to_canonical(), own.port()))
+}
+
+async fn load(engine: &Engine, mut order: ImportRequest) -> io::Result<ImportResult> {
+    super::devices::open(engine, &mut order.logins).await;
+    order.folder.clone_from(&engine.settings.load().images.folder);
+    let inbox = images::inbox(engine).await?;
+    let mut child = probe::spawn(engine.host.own_program(), tiebeamd_probe::LOAD, &inbox.0)?;
+    let order = zeroize::Zeroizing::new(serde_json::to_vec(&order)?);
+    child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(&order).await?;
+    let ended = child.wait_with_output().await?;
+    let loaded = serde_json::from_slice(&ended.stdout)
+        .unwrap_or(Err(format!("the reader ended with {}", ended.status)));
+    let loaded: ImportResult = loaded.map_err(io::Error::other)?;
+    with_image_store(engine, move |image_store| {
+        let digests =
+            loaded.images.iter().filter_map(|(_, fields)| fields["file"]["sha256"].as_str());
+        BTreeSet::from_iter(digests)
+            .into_iter()
+            .try_for_each(|digest| image_store.take(&inbox, digest))?;
+        Ok(loaded)
+    })
+    .await
+}

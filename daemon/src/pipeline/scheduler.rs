@@ -1,0 +1,241 @@
+//! The master's conductor: drives [`tiebeam_executor::scheduler`] and, for each job that it runs,
+//! [`tiebeam_executor::run`], with the node's clocks, tasks and log. It decides nothing itself.
+
+use super::execute;
+use crate::engine::Engine;
+use crate::local::keys::ClusterKeys;
+use crate::pipeline::proposal_outcome::proposal_outcome;
+use crate::pipeline::waits::wait_for_key;
+use crate::pipeline::world::{LiveJob, WorldFacts};
+use crate::state::proposer::ProposeError;
+use crate::state::supervisor;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tiebeam_core::declaration::Params;
+use tiebeam_core::proposal::{Body, Plan};
+use tiebeam_core::{Job, State};
+use tiebeam_executor::fault_injection::NoFaults;
+use tiebeam_executor::run::{self, ClockReading, JobDriver, RunAction, STOP_GRACE_US};
+use tiebeam_executor::scheduler::{
+    NextWakeup, Scheduler, SchedulerAction, SchedulerInput, SchedulerOutput,
+};
+use tiebeam_proto::{Outcome, time::Time};
+use tokio::sync::watch;
+
+/// What a function gets to say what is known of its commands once they are not waited for.
+const LAST_WORD: Duration = Duration::from_millis(250);
+
+/// The conductor, shared with the tasks that run jobs.
+type Shared = Arc<Mutex<Scheduler>>;
+
+fn lock(scheduler: &Shared) -> MutexGuard<'_, Scheduler> {
+    scheduler.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Conducts until the node stops.
+pub async fn run(engine: Arc<Engine>) {
+    let scheduler = Shared::default();
+    let mut due = engine.applied.due();
+    let mut role = engine.role.clone();
+    loop {
+        let round = step(&engine, &scheduler);
+        for act in round.acts {
+            match act {
+                SchedulerAction::Run(sequence) => {
+                    tiebeamd_host::crash_point("scheduler.run");
+                    spawn(&engine, &scheduler, sequence);
+                }
+                act => propose_act(&engine, &act).await,
+            }
+        }
+        match round.rest {
+            NextWakeup::For(us) => tokio::time::sleep(Duration::from_micros(us)).await,
+            NextWakeup::UntilTold(us) => tokio::select! {
+                // Who leads is the master once it has applied the first entry of its term.
+                _ = due.changed(), if role.borrow().leads => {}
+                _ = role.changed() => {}
+                () = tokio::time::sleep(Duration::from_micros(us)) => {}
+                () = engine.stop.cancelled() => return,
+            },
+        }
+    }
+}
+
+fn step(engine: &Engine, scheduler: &Shared) -> SchedulerOutput {
+    let state = engine.applied.state();
+    let leadership = engine.role.borrow().leadership();
+    let ClockReading { now_us, clock_us } = moment(engine);
+    let sight = SchedulerInput {
+        own: engine.identity.node_id,
+        leadership,
+        state: &state,
+        now_us,
+        clock_us,
+    };
+    lock(scheduler).step(sight, &engine.cluster.member_view(leadership.term))
+}
+
+/// Proposes an act. What the log says to it stands in State.
+async fn propose_act(engine: &Engine, act: &SchedulerAction) {
+    if let Some(body) = act.body(engine.proposer.wall()) {
+        let _ = engine.proposer.propose(body).await;
+    }
+}
+
+/// This node's clocks now.
+fn moment(engine: &Engine) -> ClockReading {
+    ClockReading { now_us: now_us(engine), clock_us: engine.applied.clock_us() }
+}
+
+/// The monotonic clock: microseconds since the daemon started.
+fn now_us(engine: &Engine) -> u64 {
+    u64::try_from(engine.started.elapsed().as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Runs a job's function in a task of its own.
+fn spawn(engine: &Arc<Engine>, scheduler: &Shared, sequence: u64) {
+    let (engine, scheduler) = (engine.clone(), scheduler.clone());
+    // A panic of the job's own function is caught further in, and only fails that job.
+    tokio::spawn(supervisor::stop_on_panic("job-runner", async move {
+        let state = engine.applied.state();
+        if let Some(job) = state.jobs.get(&sequence) {
+            run_to_end(&engine, &state, job).await;
+        }
+        lock(&scheduler).left(sequence);
+        engine.applied.notify_due();
+    }));
+}
+
+async fn run_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {
+    let began = (engine.role.borrow().leadership(), moment(engine));
+    let mut run =
+        JobDriver::begin(state, job, began, engine.proposer.wall(), (STOP_GRACE_US, NoFaults));
+    loop {
+        let plan = match run.conflict() {
+            Some(ended) => ended,
+            None => plan(engine, &mut run).await,
+        };
+        if !finish(engine, &mut run, plan, engine.proposer.wall()).await {
+            return;
+        }
+    }
+}
+
+/// Runs the function until it ends, or is not waited for any more.
+async fn plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
+    let (job, view) = (run.job().clone(), run.view().clone());
+    let indeterminate = |why: &str| Plan::ended(view.revision, Outcome::Indeterminate, why);
+    let Some(found) = tiebeam_jobs::find_any(&job.record.name) else {
+        return indeterminate("this version has no such job any more");
+    };
+    let (give_up, given_up) = watch::channel(false);
+    let facts = WorldFacts {
+        nonce: job.record.nonce.clone().unwrap_or_else(|| fresh_nonce(engine)),
+        live: Some(LiveJob { sequence: job.sequence, id: job.record.job.to_string(), given_up }),
+    };
+    let dry_run = job.record.mode == tiebeam_proto::record::Mode::DryRun;
+    let user = &job.record.user;
+    let function = async {
+        let Some(params) = open_inputs(&engine.keys.cluster, &job).await else {
+            return indeterminate("the job's parameters cannot be opened with this node's keys");
+        };
+        execute::once(engine, found, user, &params, view.clone(), facts, dry_run).await
+    };
+    tokio::pin!(function);
+    let mut due = engine.applied.follow_running();
+    loop {
+        let stopping = run.is_stopping(&engine.applied.state(), now_us(engine));
+        let last_word = if *give_up.borrow() { LAST_WORD } else { Duration::ZERO };
+        let patience = Duration::from_micros(run.patience_us()) + last_word;
+        tokio::select! {
+            biased;
+            plan = &mut function => {
+                let (state, now_us) = (engine.applied.state(), now_us(engine));
+                // It may have ended because it is to stop, which was not looked at here since.
+                run.is_stopping(&state, now_us);
+                return run.ended(&state, now_us, plan);
+            }
+            _ = due.changed(), if !stopping => {}
+            () = tokio::time::sleep_until((engine.started + patience).into()) => {
+                if run.extend_grace(&engine.applied.state(), now_us(engine)) {
+                    continue;
+                }
+                // Once more it is asked what it knows of its commands: that is the evidence.
+                if stopping && give_up.send_replace(true) {
+                    return run.abandoned(&engine.applied.state());
+                }
+            }
+        }
+    }
+}
+
+fn fresh_nonce(engine: &Engine) -> String {
+    engine.keys.cluster.fresh_nonce().unwrap_or_default()
+}
+
+async fn open_inputs(keys: &ClusterKeys, job: &Job) -> Option<Params> {
+    let sealed = job.inputs.as_ref()?;
+    wait_for_key(keys, sealed).await;
+    let opened = keys.open(sealed).ok()?;
+    serde_json::from_slice(opened.expose()).ok()
+}
+
+/// Proposes the end, as often as it takes; true if the plan has to be made again.
+async fn finish(engine: &Engine, run: &mut JobDriver, mut plan: Plan, finished: Time) -> bool {
+    loop {
+        let leadership = engine.role.borrow().leadership();
+        let Some(finish) = run.finish(leadership, plan.clone(), finished) else { return false };
+        let member = finish.plan.member.clone();
+        let body = Body::Finish(Box::new(finish));
+        let answer = match &member {
+            Some(change) => engine.proposer.propose_member(change, body).await,
+            None => engine.proposer.propose(body).await,
+        };
+        if matches!(answer, Err(ProposeError::TooLong)) {
+            plan = run::too_long(plan);
+            continue;
+        }
+        let leadership = engine.role.borrow().leadership();
+        match run.on_proposal_outcome(
+            proposal_outcome(&answer),
+            leadership,
+            &engine.applied.state(),
+        ) {
+            RunAction::Plan => return true,
+            RunAction::Over => return false,
+            RunAction::ProposeIn(us) => tokio::time::sleep(Duration::from_micros(us)).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local::keys::Keys;
+    use tiebeam_core::fixture;
+    use tiebeam_core::proposal::Submission;
+    use tiebeamd_store::durable::scratch::Folder;
+
+    #[tokio::test]
+    async fn a_new_master_waits_for_the_key_of_a_jobs_parameters() {
+        let data = Folder::new();
+        let keys = Keys::create(data.path()).unwrap();
+        let newer = keys.cluster.rotated().unwrap();
+        let mut state = fixture::state();
+        let inputs = Some(newer.seal(br#"{"path": "app"}"#).unwrap());
+        let call = Submission { inputs, ..fixture::submission(&state) };
+        fixture::apply(&mut state, Body::Submit(Box::new(call)));
+        let comes = async { keys.keep_earlier(data.path(), &newer).unwrap() };
+        let (params, ()) = tokio::join!(open_inputs(&keys.cluster, &state.jobs[&1]), comes);
+        assert_eq!(params.unwrap()["path"], "app");
+    }
+
+    #[test]
+    fn a_first_password_may_wait_for_its_lock() {
+        assert!(
+            tiebeam_jobs::find_any("user_init").is_some()
+                && tiebeam_jobs::find_any("config_set").is_some()
+        );
+        assert!(tiebeam_jobs::find_any("no_such_job").is_none());
+    }
+}

@@ -1,0 +1,343 @@
+//! Puts a node together: keys, snapshot and log, history, threads, peers, and the engine that
+//! holds them. It starts nothing that answers a client; `run` does that.
+
+use crate::auth::Authenticator;
+use crate::background::certificates::serving;
+use crate::background::members::reconcile;
+use crate::background::outputs::replicate;
+use crate::cluster::peer::{PeerTls, Peers};
+use crate::cluster::{Cluster, ClusterOutbox};
+use crate::engine::Engine;
+use crate::engine::users::StateUsers;
+use crate::engine::volatile::VolatileResults;
+use crate::local::ca;
+use crate::local::identity::Identity;
+use crate::local::keys::Keys;
+use crate::local::observation_spool::ObservationSpool;
+use crate::local::settings::Settings;
+use crate::program::error::NodeError;
+use crate::program::tasks;
+use crate::service::peers::PeerHandler;
+use crate::state::applied::AppliedState;
+use crate::state::metrics::Metrics;
+use crate::state::proposer::{Proposer, Stamp};
+use crate::state::raft::ToRaft;
+use crate::state::role::Role;
+use crate::state::start::{Recovered, Replica, Wiring};
+use crate::state::supervisor;
+use arc_swap::ArcSwap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_proto::chain::Head;
+use tiebeamd_host::{ExecPolicy, Host, RecoveredCommand, RecoveredState};
+use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+use tiebeamd_store::jobfile;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// Pause between two looks whether this node has caught up.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+/// What has to be stopped in order, at the end.
+pub struct RunningNode {
+    /// What the parts have in common.
+    pub engine: Arc<Engine>,
+    /// The threads around the replica.
+    pub replica: Replica,
+    /// The history.
+    pub history: HistoryThread,
+    /// The job files.
+    pub job_files: jobfile::Projection,
+    /// The raft thread's queue.
+    pub raft: Sender<ToRaft>,
+    /// Whether this node is certainly the only voter.
+    pub alone: bool,
+    /// Ends the connections to other members: they outlast the drain, which needs them.
+    pub peers_end: CancellationToken,
+}
+
+/// Recovers, and starts threads, peers and the engine.
+///
+/// All that can be refused is read first, so a node that finds damage takes no part. Raft sends as
+/// soon as it runs, so the connections to the members come before it. The engine holds what runs,
+/// so it comes last; requests of members are answered with 503 until then.
+///
+/// # Errors
+/// See [`NodeError`].
+pub fn assemble(
+    data: PathBuf,
+    identity: Identity,
+    settings: Settings,
+) -> Result<RunningNode, NodeError> {
+    let own = StartupState { data, identity, settings };
+    let (stored, host, found) = own.open()?;
+    let applied = Arc::new(AppliedState::new(stored.recovered.state().clone()));
+    let members = own.meet(&stored.keys, &applied)?;
+    let parts = own.start(stored, host, applied, members)?;
+    let cleanup = stop_forgotten(parts.engine.clone(), found);
+    tokio::spawn(supervisor::stop_on_panic("command-cleanup", cleanup));
+    Ok(parts)
+}
+
+/// What a node starts with.
+struct StartupState {
+    data: PathBuf,
+    identity: Identity,
+    settings: Settings,
+}
+
+/// The way to the other members, and what comes from them.
+struct Members {
+    cluster: Arc<Cluster>,
+    peer_handler: Arc<PeerHandler>,
+    tls: Arc<PeerTls>,
+    end: CancellationToken,
+    role: watch::Sender<Role>,
+    queue: (Sender<ToRaft>, Receiver<ToRaft>),
+}
+
+impl StartupState {
+    fn open(&self) -> Result<(Stored, Host, Vec<RecoveredCommand>), NodeError> {
+        let (stored, host) = std::thread::scope(|scope| {
+            // Thousands of small files, beside a few large ones.
+            let host = scope.spawn(|| open_host(&self.data, &self.settings));
+            (Stored::open(&self.data, &self.identity), host.join())
+        });
+        let stored = stored?;
+        let (host, found) = host.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        Ok((stored, host, found))
+    }
+
+    fn meet(&self, keys: &Keys, applied: &Arc<AppliedState>) -> Result<Members, NodeError> {
+        let queue = channel();
+        let (role, role_seen) = watch::channel(Role::default());
+        let cluster = Arc::new(Cluster::new(
+            self.identity.raft_id(),
+            self.identity.cluster_id.clone(),
+            applied.clone(),
+            role_seen,
+            election_timeout(&self.settings),
+            self.settings.peer.addresses_by_node().unwrap_or_default(),
+        ));
+        let peer_handler = Arc::new(PeerHandler::new(cluster.clone(), queue.0.clone()));
+        let end = CancellationToken::new();
+        let tls = Arc::new(peer_tls(&self.data, keys)?);
+        cluster.connect(Peers::start(
+            tls.clone(),
+            cluster.clone(),
+            peer_handler.clone(),
+            end.clone(),
+        ));
+        Ok(Members { cluster, peer_handler, tls, end, role, queue })
+    }
+
+    fn start(
+        self,
+        stored: Stored,
+        host: Host,
+        applied: Arc<AppliedState>,
+        members: Members,
+    ) -> Result<RunningNode, NodeError> {
+        let StartupState { data, identity, settings } = self;
+        let Stored { keys, recovered, alone, history } = stored;
+        let tls = serving::tls(&data, &keys, recovered.state()).map_err(NodeError::Certificates)?;
+        let cluster_id = identity.cluster_id.clone();
+        let users = Arc::new(StateUsers::new(applied.clone(), members.cluster.clone(), cluster_id));
+        let observations = Arc::new(ObservationSpool::open(&data));
+        let auth = Authenticator::new(users, keys.cluster.clone(), observations.clone());
+        let auth = auth.map_err(NodeError::Keys)?;
+        let jobs_waiting = Arc::new(AtomicU64::new(0));
+        let job_files = start_job_files(&data, &history, &jobs_waiting)?;
+        let (raft, stamp) = (members.queue.0.clone(), Arc::new(Stamp::default()));
+        let wiring = Wiring {
+            applied: applied.clone(),
+            history: history.handle.clone(),
+            metrics: Arc::new(Metrics::default()),
+            stamp: stamp.clone(),
+            outbox: Arc::new(ClusterOutbox(members.cluster.clone())),
+            queue: members.queue,
+            role: members.role,
+        };
+        let metrics = wiring.metrics.clone();
+        let volatile = VolatileResults::new(identity.node_id, recovered.term());
+        let replica = recovered.start(&settings, wiring).map_err(NodeError::Replica)?;
+        let inbox = Box::new(replica.inbox());
+        let engine = Arc::new(Engine {
+            space: Arc::new(crate::local::disk_space::DiskSpace::new(&data)),
+            image_store: Arc::new(tiebeamd_store::images::ImageStore::new(&data)),
+            codes: Default::default(),
+            retry_errors: Default::default(),
+            probe: crate::engine::probe::Probe::new(host.own_program().to_owned(), &data),
+            data,
+            settings: ArcSwap::from_pointee(settings),
+            keys,
+            applied,
+            proposer: Proposer::new(inbox, identity.node_id, jobs_waiting.clone(), stamp),
+            cluster: members.cluster,
+            members_facts: ArcSwap::default(),
+            role: replica.role(),
+            history: history.history.clone(),
+            history_thread: history.handle.clone(),
+            job_files: job_files.metrics.clone(),
+            host,
+            observations,
+            auth,
+            inflight_locks: Default::default(),
+            volatile,
+            subscriptions: Default::default(),
+            waiting: Default::default(),
+            first_jobs: Default::default(),
+            read_parameters: Default::default(),
+            logouts: Default::default(),
+            published: Default::default(),
+            metrics,
+            tls,
+            peer_tls: members.tls,
+            stop: CancellationToken::new(),
+            started: std::time::Instant::now(),
+            identity,
+        });
+        members.peer_handler.open(&engine);
+        start_reports(&engine, jobs_waiting);
+        Ok(RunningNode { engine, replica, history, job_files, raft, alone, peers_end: members.end })
+    }
+}
+
+/// What the data folder held.
+struct Stored {
+    keys: Arc<Keys>,
+    recovered: Recovered,
+    alone: bool,
+    history: HistoryThread,
+}
+
+impl Stored {
+    fn open(data: &Path, identity: &Identity) -> Result<Stored, NodeError> {
+        let keys = Arc::new(Keys::load(data).map_err(NodeError::Keys)?);
+        let recovered = Recovered::load(data, identity).map_err(NodeError::Replica)?;
+        let alone = recovered.is_alone();
+        let chain = recovered.state().chain;
+        // A node alone never jumps: a history that ends before its State is damage.
+        let start = match alone {
+            true => HistoryOptions::at(data, None),
+            false => HistoryOptions::behind(data, Head { index: chain.index, hash: chain.head }),
+        };
+        let history = HistoryThread::spawn(&start).map_err(NodeError::History)?;
+        report_opening(&history);
+        Ok(Stored { keys, recovered, alone, history })
+    }
+}
+
+fn open_host(data: &Path, settings: &Settings) -> Result<(Host, Vec<RecoveredCommand>), NodeError> {
+    let program = std::env::current_exe().map_err(NodeError::Runtime)?;
+    let (host, found) = Host::open(data, program, policy(settings)).map_err(NodeError::Host)?;
+    tracing::info!(commands = found.len(), "command journal opened");
+    Ok((host, found))
+}
+
+/// Stops what was found running for jobs that are over: State does not ask how it ends, so nobody
+/// else looks at it, and what it works on may be another job's by now.
+async fn stop_forgotten(engine: Arc<Engine>, found: Vec<RecoveredCommand>) {
+    while !engine.cluster.is_caught_up() {
+        tokio::select! {
+            () = tokio::time::sleep(LOOK_AGAIN) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+    let forgotten = forgotten(&engine.applied.state(), found);
+    for RecoveredCommand { job, key, .. } in forgotten {
+        tracing::warn!(job, key, "a command still runs, and its job is over: it is stopped");
+        if let Err(error) = engine.host.stop(&job, &key).await {
+            tracing::warn!(job, key, error = %error.chain(), "it cannot be stopped");
+        }
+    }
+}
+
+/// The commands that run for jobs which have left State, and of which no end is in doubt.
+fn forgotten(state: &State, mut found: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
+    found.retain(|one| one.state == RecoveredState::Running && replicate::is_past(state, &one.job));
+    found
+}
+
+fn start_reports(engine: &Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+    tasks::spawn(engine, "load", reconcile::note_load(engine.clone(), jobs_waiting));
+    reconcile::report_each_batch(engine);
+}
+
+fn start_job_files(
+    data: &Path,
+    history: &HistoryThread,
+    jobs_waiting: &Arc<AtomicU64>,
+) -> Result<jobfile::Projection, NodeError> {
+    jobfile::Projection::spawn(jobfile::ProjectionOptions {
+        folder: data.join("jobs"),
+        history: history.history.clone(),
+        handle: history.handle.clone(),
+        jobs_waiting: jobs_waiting.clone(),
+        limits: jobfile::Limits::default(),
+    })
+    .map_err(NodeError::JobFiles)
+}
+
+/// The shortest time without a leader after which a member asks for an election.
+fn election_timeout(settings: &Settings) -> Duration {
+    let raft = &settings.raft;
+    Duration::from_millis(u64::from(raft.tick_ms) * u64::from(raft.election_ticks))
+}
+
+fn peer_tls(data: &Path, keys: &Keys) -> Result<PeerTls, NodeError> {
+    let own = |name: &str| {
+        let read = ca::read_certificate(data, name);
+        read.map_err(|error| NodeError::Certificates(serving::CertificatesError::Read(error)))
+    };
+    let (node, authority) = (own(ca::NODE_CERTIFICATE)?, own(ca::CA_CERTIFICATE)?);
+    PeerTls::new(&node, &keys.node_key, &authority).map_err(NodeError::Peers)
+}
+
+fn report_opening(history: &HistoryThread) {
+    let opened = &history.opened;
+    tracing::info!(
+        newest = opened.last,
+        torn_bytes = opened.torn_bytes,
+        missing = ?opened.missing,
+        index_rebuilt = opened.index_rebuilt.as_deref().unwrap_or("no"),
+        "history opened"
+    );
+}
+
+/// The settings' part about commands.
+pub fn policy(settings: &Settings) -> ExecPolicy {
+    ExecPolicy {
+        enabled: settings.exec.enabled,
+        allow: settings.exec.allow.iter().map(PathBuf::from).collect(),
+        users: settings.exec.users.clone(),
+        ..ExecPolicy::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_core::fixture;
+    use tiebeam_core::proposal::Body;
+
+    #[test]
+    fn what_runs_for_a_job_that_is_over_is_stopped() {
+        let mut state = fixture::state();
+        let call = fixture::submission(&state);
+        fixture::apply(&mut state, Body::Submit(Box::new(call)));
+        let (job, key) = ("11.1".to_owned(), "run-n11".to_owned());
+        let running = RecoveredCommand { job, key, epoch: 1, state: RecoveredState::Running };
+        let found = vec![
+            RecoveredCommand { state: RecoveredState::Ended, ..running.clone() },
+            running.clone(),
+        ];
+        assert!(forgotten(&state, found.clone()).is_empty(), "it is live");
+        state.jobs.remove(&1);
+        assert_eq!(forgotten(&state, found), [running]);
+    }
+}

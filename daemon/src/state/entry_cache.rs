@@ -1,0 +1,130 @@
+//! Which applied entries stay in memory: enough that a member which is a little behind gets
+//! entries and no snapshot, and no more.
+//!
+//! On disk the log goes back to the older of the last two snapshots, whatever is forgotten here.
+
+use std::collections::VecDeque;
+use tiebeam_replica::Entry;
+use tiebeam_replica::membership::Membership;
+
+/// Applied entries that stay in memory of the only member: nobody else ever needs one.
+const ALONE: u64 = 512;
+/// Applied entries that stay in memory while there are other members.
+const TOGETHER: u64 = 10_000;
+/// Bytes of payload that stay in memory.
+const BYTES_MAX: u64 = 16 << 20;
+/// So many times as much stays while a member fetches a snapshot or waits for one: what follows
+/// behind it must still be here then, or it needs the next one, and under load never comes to an
+/// end.
+const AWAITED: u64 = 8;
+
+/// Whether nobody else is a member: a learner needs entries, too.
+pub fn is_alone(members: &Membership, own: u64) -> bool {
+    members.is_only_voter(own) && members.learners.is_empty()
+}
+
+/// Counts what is in memory.
+#[derive(Debug)]
+pub struct EntryCache {
+    /// Batches by their last index, with the bytes of their payloads.
+    batches: VecDeque<(u64, u64)>,
+    bytes: u64,
+    floor: u64,
+    keep: u64,
+}
+
+impl EntryCache {
+    /// Memory that begins behind `floor`; `alone` for the only member.
+    pub fn new(floor: u64, alone: bool) -> EntryCache {
+        let mut memory = EntryCache { batches: VecDeque::new(), bytes: 0, floor, keep: ALONE };
+        memory.set_alone(alone);
+        memory
+    }
+
+    /// Whether this node is the only member now.
+    pub fn set_alone(&mut self, alone: bool) {
+        self.keep = if alone { ALONE } else { TOGETHER };
+    }
+
+    /// These entries are in memory.
+    pub fn committed(&mut self, entries: &[Entry]) {
+        let Some(last) = entries.last() else { return };
+        let bytes = entries.iter().map(|entry| entry.payload.len() as u64).sum();
+        self.bytes += bytes;
+        self.batches.push_back((last.index, bytes));
+    }
+
+    /// Up to where entries are to be forgotten because a snapshot covers them up to `index`: those
+    /// that were never counted here. All others go by their number and size, however often there is
+    /// a snapshot.
+    pub fn covered(&self, index: u64) -> u64 {
+        index.min(self.floor)
+    }
+
+    /// State has applied up to here: up to where entries are to be forgotten, if any are. `awaited`
+    /// if a member was offered a snapshot of late, or waits for one.
+    pub fn applied(&mut self, index: u64, awaited: bool) -> Option<u64> {
+        let times = if awaited { AWAITED } else { 1 };
+        let mut floor = self.floor;
+        while let Some((last, bytes)) = self.batches.front().copied() {
+            let many = last + times * self.keep < index || self.bytes > times * BYTES_MAX;
+            if !many || last > index {
+                break;
+            }
+            self.batches.pop_front();
+            self.bytes -= bytes;
+            floor = last;
+        }
+        (floor > self.floor).then(|| {
+            self.floor = floor;
+            floor
+        })
+    }
+
+    /// A snapshot took the place of everything.
+    pub fn installed(&mut self, index: u64) {
+        self.batches.clear();
+        (self.bytes, self.floor) = (0, index);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use tiebeam_replica::EntryKind;
+    use tiebeam_replica::membership::Change;
+
+    fn entry(index: u64, bytes: usize) -> Entry {
+        let payload = Bytes::from(vec![0; bytes]);
+        Entry { index, term: 1, kind: EntryKind::Normal, payload }
+    }
+
+    #[test]
+    fn who_has_a_learner_is_not_alone() {
+        let alone = Membership::of_voters([1]);
+        assert!(is_alone(&alone, 1) && !is_alone(&alone, 2));
+        let joined = alone.with(Change::AddLearner(2)).expect("it can be added");
+        assert!(!is_alone(&joined, 1));
+    }
+
+    #[test]
+    fn what_is_forgotten_is_applied_and_old_or_big() {
+        let mut memory = EntryCache::new(0, false);
+        for index in 1..=TOGETHER + 10 {
+            memory.committed(&[entry(index, 1)]);
+        }
+        assert_eq!(memory.applied(100, false), None);
+        assert_eq!(memory.applied(TOGETHER + 10, true), None, "somebody will need them");
+        assert_eq!(memory.applied(TOGETHER + 10, false), Some(9));
+        memory.set_alone(true);
+        assert_eq!(memory.applied(TOGETHER + 10, false), Some(TOGETHER + 9 - ALONE));
+        memory.committed(&[entry(TOGETHER + 11, 20 << 20)]);
+        assert_eq!(
+            memory.applied(TOGETHER + 10, false),
+            Some(TOGETHER + 10),
+            "the big one is not applied"
+        );
+        assert_eq!(memory.applied(TOGETHER + 11, false), Some(TOGETHER + 11));
+    }
+}

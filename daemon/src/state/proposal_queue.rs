@@ -1,0 +1,112 @@
+//! Proposals on their way to the raft thread. Calls put them here from any thread; the raft thread
+//! takes all of them when a round is over, and is not woken before.
+
+use crate::state::proposer::{PendingProposal, ProposeError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Bytes of proposals that may wait: as many as raft takes before a majority has them.
+const BYTES_MAX: usize = 64 << 20;
+
+/// What waits.
+#[derive(Default)]
+pub struct ProposalQueue(Mutex<Waiting>);
+
+#[derive(Default)]
+struct Waiting {
+    list: Vec<PendingProposal>,
+    bytes: usize,
+    /// Whether the raft thread waits for the next proposal.
+    is_awaited: bool,
+    /// Whether there is no raft thread any more.
+    is_over: bool,
+}
+
+impl ProposalQueue {
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a proposal, or refuses it. Whether the raft thread is to be woken for it.
+    pub fn put(&self, proposed: PendingProposal) -> bool {
+        let mut waiting = self.lock();
+        let bytes = waiting.bytes + proposed.payload.len();
+        let refused = match () {
+            () if waiting.is_over => Some(ProposeError::NotMaster),
+            () if bytes > BYTES_MAX && !waiting.list.is_empty() => Some(ProposeError::TooBusy),
+            () => None,
+        };
+        if let Some(why) = refused {
+            // Who asked may have gone.
+            let _ = proposed.reply.send(Err(why));
+            return false;
+        }
+        waiting.bytes = bytes;
+        waiting.list.push(proposed);
+        std::mem::take(&mut waiting.is_awaited)
+    }
+
+    /// Moves all that waits into `list`, which must be empty; nothing while a round is under way:
+    /// its end wakes the raft thread.
+    pub fn take(&self, round_is_over: bool, list: &mut Vec<PendingProposal>) {
+        let mut waiting = self.lock();
+        waiting.is_awaited = round_is_over && waiting.list.is_empty();
+        if round_is_over {
+            waiting.bytes = 0;
+            std::mem::swap(&mut waiting.list, list);
+        }
+    }
+
+    /// The raft thread ends: nothing that waits was proposed.
+    pub fn end(&self) {
+        let mut waiting = self.lock();
+        waiting.is_over = true;
+        for proposed in std::mem::take(&mut waiting.list) {
+            let _ = proposed.reply.send(Err(ProposeError::NotMaster));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::proposer::ProposalResult;
+    use std::sync::Arc;
+    use tiebeam_core::proposal::{Body, Header, Proposal};
+    use tokio::sync::oneshot;
+
+    fn proposed(bytes: usize) -> (PendingProposal, oneshot::Receiver<ProposalResult>) {
+        let (reply, answer) = oneshot::channel();
+        let header = Header { wall: Default::default(), elapsed_us: 0, proposer: 11 };
+        let proposal = Arc::new(Proposal { header, body: Body::Audit(Vec::new()) });
+        (PendingProposal { payload: vec![0; bytes], proposal, reply, change: None }, answer)
+    }
+
+    #[test]
+    fn the_raft_thread_is_woken_once_and_not_while_a_round_is_under_way() {
+        let (gathered, mut list) = (ProposalQueue::default(), Vec::new());
+        gathered.take(true, &mut list);
+        assert!(gathered.put(proposed(1).0));
+        assert!(!gathered.put(proposed(1).0), "it is woken already");
+        gathered.take(false, &mut list);
+        assert!(list.is_empty() && !gathered.put(proposed(1).0));
+        gathered.take(true, &mut list);
+        assert_eq!(list.len(), 3);
+        list.clear();
+        gathered.take(true, &mut list);
+        assert!(list.is_empty() && gathered.put(proposed(1).0));
+    }
+
+    #[test]
+    fn who_cannot_be_proposed_is_told_so() {
+        let gathered = ProposalQueue::default();
+        let ((first, mut waits), (second, mut refused)) = (proposed(BYTES_MAX), proposed(1));
+        gathered.put(first);
+        gathered.put(second);
+        assert_eq!(refused.try_recv(), Ok(Err(ProposeError::TooBusy)));
+        gathered.end();
+        assert_eq!(waits.try_recv(), Ok(Err(ProposeError::NotMaster)));
+        let (late, mut refused) = proposed(1);
+        assert!(!gathered.put(late));
+        assert_eq!(refused.try_recv(), Ok(Err(ProposeError::NotMaster)));
+    }
+}

@@ -1,0 +1,119 @@
+//! What is tried at the end of a run, when the cluster has come back and nothing else is wrong:
+//! each member hears of a commit soon, and a master whose disk hangs goes.
+//!
+//! While faults come all the time, neither can be told from bad luck.
+
+use super::invariants::{self, Violation};
+use super::pipeline::Asker;
+use super::simulation::{Event, Simulation};
+use tiebeam_core::proposal::{Body, Cancel};
+
+/// Entries of which the members are to hear, one after the other: with one alone, a heartbeat may
+/// come just in time.
+const ENTRIES: u32 = 6;
+/// Ticks within which a master whose disk hangs is to be replaced: five times what it needs.
+const HANGING_TICKS: u64 = 100;
+
+/// How far the last things are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Last {
+    /// The members are to hear of this entry, which the master applied then; so many follow.
+    Heard {
+        /// Its index.
+        index: u64,
+        /// When the master had applied it.
+        since_us: Option<u64>,
+        /// How many entries follow.
+        left: u32,
+    },
+    /// This machine's disk hangs, and since when.
+    Hangs {
+        /// The machine.
+        at: usize,
+        /// Since when.
+        since_us: u64,
+    },
+    /// Nothing is tried, or not any more.
+    #[default]
+    Over,
+}
+
+impl Simulation {
+    /// All is well: the first entry is proposed. Reads come later, because the heartbeats that they
+    /// need tell of commits, too.
+    pub(super) fn begin_the_last(&mut self) {
+        let applied_state = self.master().and_then(|master| self.machines[master].applied_state());
+        match applied_state.map_or(0, |applied_state| applied_state.voters().count()) {
+            3.. => self.ask_for_nothing(ENTRIES),
+            _ => self.after(0, Event::Client(0)),
+        }
+    }
+
+    /// Proposes an entry that changes nothing.
+    fn ask_for_nothing(&mut self, left: u32) {
+        let Some(master) = self.master() else { return };
+        let applied =
+            self.machines[master].applied_state().map_or(0, |applied_state| applied_state.applied);
+        self.last = Last::Heard { index: applied + 1, since_us: None, left };
+        let nothing = Cancel { job: 0, user: String::new(), time: self.wall(master), late: false };
+        self.propose(master, Asker::Agent, Body::Cancel(nothing));
+        self.settle(master);
+    }
+
+    /// Whether it has come to what it should, or takes too long.
+    pub(super) fn look_at_the_last(&mut self) -> Result<(), Violation> {
+        match self.last {
+            Last::Heard { index, since_us, left } => self.look_who_heard(index, since_us, left),
+            Last::Hangs { at, since_us } => self.look_who_leads(at, since_us),
+            Last::Over => Ok(()),
+        }
+    }
+
+    fn look_who_heard(
+        &mut self,
+        index: u64,
+        since_us: Option<u64>,
+        left: u32,
+    ) -> Result<(), Violation> {
+        let has = |at: usize| {
+            self.machines[at]
+                .applied_state()
+                .is_some_and(|applied_state| applied_state.applied >= index)
+        };
+        if !self.master().is_some_and(has) {
+            return Ok(());
+        }
+        let since_us = since_us.unwrap_or(self.now_us);
+        self.last = Last::Heard { index, since_us: Some(since_us), left };
+        let members =
+            self.whole_machines().into_iter().filter_map(|machine| machine.applied_state());
+        let all = members.into_iter().all(|applied_state| applied_state.applied >= index);
+        if all && left > 0 {
+            self.ask_for_nothing(left - 1);
+        } else if all {
+            self.hang_the_master();
+        }
+        // Heartbeats, which tell it too, come every other tick.
+        invariants::commits_are_told_to_all(self.now_us - since_us, self.settings.pace.tick_us)
+    }
+
+    /// The disk of the master takes nothing more, and it is asked for something.
+    fn hang_the_master(&mut self) {
+        let Some(at) = self.master() else { return };
+        self.machines[at].hangs_until_us = u64::MAX;
+        self.trace_of(at, || "its disk hangs, and nothing else is wrong".to_owned());
+        self.ask_for_nothing(0);
+        self.last = Last::Hangs { at, since_us: self.now_us };
+        self.after(0, Event::Client(0));
+    }
+
+    /// Another one is to lead soon; then the disk answers again.
+    fn look_who_leads(&mut self, at: usize, since_us: u64) -> Result<(), Violation> {
+        if self.master().is_some_and(|master| master != at) {
+            self.machines[at].hangs_until_us = 0;
+            self.last = Last::Over;
+        }
+        let most_us = HANGING_TICKS * self.settings.pace.tick_us;
+        invariants::a_master_whose_disk_hangs_goes(self.now_us - since_us, most_us)
+    }
+}
