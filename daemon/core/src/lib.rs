@@ -37,6 +37,7 @@ pub mod proposal;
 pub mod request_ids;
 pub mod schedule;
 pub mod schema;
+pub mod section;
 pub mod settings;
 pub mod size_limit;
 pub mod snapshot;

@@ -5,6 +5,7 @@
 //! What is checked depends on what changed; the order of findings is that of paths.
 
 use crate::path::{Path, path};
+use crate::section;
 use crate::state::Credential;
 use crate::tree::{Node, Tree};
 use imbl::OrdMap;
@@ -25,12 +26,6 @@ pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
     ("monitor", 490),
     ("auditor", 489),
 ];
-
-/// The sections that describe devices. Their jobs check their rules, so a new rule needs no level.
-pub const DEVICE_SECTIONS: [&str; 5] = ["advice", "credentials", "devices", "profiles", "programs"];
-
-/// The sections that firmware updates use, and those of feeds. No rollback touches them.
-pub const SITE_SECTIONS: [&str; 4] = ["feeds", "firmware", "remote_volumes", "vcenters"];
 
 /// Why a configuration is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,13 +61,9 @@ pub fn check(
 ) -> Result<(), Violation> {
     let touched: BTreeSet<String> =
         changes.iter().flat_map(|change| sections_of(&change.path, new)).collect();
-    for section in &touched {
-        match section.as_str() {
-            "users" | "groups" | "nodes" | "settings" | "ssl" | "cluster" | "app" | "schemas" => {}
-            other if since_level(other).is_some_and(|since| level >= since) => {}
-            other => {
-                return Err(violation(&Path::root(), format!("there is no section {other:?}")));
-            }
+    for name in &touched {
+        if section::find(name).is_none_or(|section| level < section.since_level) {
+            return Err(violation(&Path::root(), format!("there is no section {name:?}")));
         }
     }
     if touched.contains("users") || touched.contains("groups") {
@@ -84,15 +75,6 @@ pub fn check(
         crate::level::check_app(new, level)?;
     }
     Ok(())
-}
-
-fn since_level(section: &str) -> Option<u32> {
-    match section {
-        "advice" => Some(crate::level::ACTS),
-        "feeds" => Some(crate::level::FEEDS),
-        _ if SITE_SECTIONS.contains(&section) => Some(crate::level::FIRMWARE),
-        _ => DEVICE_SECTIONS.contains(&section).then_some(crate::level::DEVICES),
-    }
 }
 
 fn sections_of(changed: &str, new: &Tree) -> Vec<String> {

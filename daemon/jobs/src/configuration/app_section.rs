@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::tree::{SEALED, sealed_digest};
-use tiebeam_core::{Path, State, Tree, draft, schema};
+use tiebeam_core::{Path, State, Tree, draft, schema, section};
 use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -23,20 +23,11 @@ pub(crate) fn write_lock(_: &State, params: &Params) -> Vec<Lock> {
 pub(crate) fn only_app(params: &Params) -> Result<(), RpcError> {
     let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
     let path = Path::parse(text).unwrap_or_default();
-    let jobs = match path.section() {
-        "app" => return Ok(()),
-        "users" => "user_create, user_modify, user_passwd or user_delete",
-        "groups" => "group_create or group_delete",
-        "settings" => "general_settings",
-        "ssl" => "cert_update or general_settings",
-        "nodes" => "the jobs of the group cluster",
-        "schemas" => "config_schema_set",
-        section if schema::DEVICE_SECTIONS.contains(&section) => "the jobs of the group devices",
-        "firmware" | "vcenters" => "the jobs of the group firmware",
-        "remote_volumes" => "remote_volume_add",
-        "feeds" => "feed_set",
-        _ => "a path below app, such as app/web/port",
-    };
+    if path.section() == "app" {
+        return Ok(());
+    }
+    let jobs = section::find(path.section()).and_then(|section| section.changed_by);
+    let jobs = jobs.unwrap_or("a path below app, such as app/web/port");
     Err(RpcError::new(ErrorCode::Forbidden, "only paths below `app` can be changed by this job")
         .field("path")
         .hint(format!("use {jobs}")))

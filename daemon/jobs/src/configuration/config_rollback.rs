@@ -2,7 +2,7 @@
 //!
 //! Users, rights and secrets do not come back with it as they were: see [`rollback`].
 
-use super::rollback::{self, SECTIONS, denied};
+use super::rollback::{self, denied};
 use crate::configuration::rollback_rules;
 use crate::error::{invalid, within};
 use crate::{Job, JobError, Run};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_core::schema::{DEVICE_SECTIONS, SITE_SECTIONS};
+use tiebeam_core::section::{self, Rollback, SECTIONS};
 use tiebeam_core::{Path, State};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -50,7 +50,7 @@ pub(crate) static JOB: Job = Job {
 /// is being restarted, and every change of the configuration behind it.
 fn locks(_: &State, params: &Params) -> Vec<Lock> {
     match params.get("path").and_then(Value::as_str).unwrap_or_default() {
-        "" => SECTIONS.iter().map(|(section, _)| Lock::write(section)).collect(),
+        "" => section::restorable().map(|(section, _)| Lock::write(section)).collect(),
         path => vec![Lock::write(path)],
     }
 }
@@ -60,18 +60,19 @@ fn check(params: &Params) -> Result<(), RpcError> {
     let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
     let path = Path::parse(text).unwrap_or_default();
     let names: Vec<_> = path.names().collect();
+    let rollback = section::find(path.section()).map(|section| section.rollback);
     match (path.section(), names.get(1)) {
         ("", _) => Ok(()),
-        ("nodes" | "cluster", _) => {
+        _ if rollback == Some(Rollback::Membership) => {
             let text = "nodes and the cluster's identity are not rolled back";
             let error = RpcError::new(ErrorCode::Forbidden, text).field("path");
             Err(error.hint("use the jobs of the group cluster"))
         }
-        (section, _) if DEVICE_SECTIONS.contains(&section) => {
+        _ if rollback == Some(Rollback::Devices) => {
             let error = invalid("path", "devices and what they use are not rolled back");
             Err(error.hint("device_import takes the `devices` of an older revision as yaml"))
         }
-        (section, _) if SITE_SECTIONS.contains(&section) => {
+        (section, _) if rollback == Some(Rollback::External) => {
             Err(invalid("path", format!("{section} is not rolled back; use its own jobs")))
         }
         ("ssl", Some(name)) if rollback_rules::CERTIFICATE.contains(&&**name) => {
@@ -82,7 +83,7 @@ fn check(params: &Params) -> Result<(), RpcError> {
             let error = invalid("path", "a user is rolled back as a whole");
             Err(error.hint("give users/<name>, or use user_modify"))
         }
-        (section, _) if SECTIONS.iter().any(|(name, _)| *name == section) => Ok(()),
+        _ if rollback.is_some() => Ok(()),
         _ => Err(invalid("path", "there is no such section").hint("config_get shows them")),
     }
 }
@@ -92,7 +93,7 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
     let revision = run.int("revision").and_then(|n| u64::try_from(n).ok());
     let then = super::config_get::values_at(&run, revision)?;
     let mut left_out = Vec::new();
-    for (section, jobs) in SECTIONS {
+    for (section, jobs) in section::restorable() {
         let section = path(&[section]);
         let at = if section.covers(&wanted) { wanted.clone() } else { section.clone() };
         if !wanted.covers(&at) {
@@ -108,12 +109,9 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
         rollback::section(&run, &at, then.value(&at).as_ref(), &mut left_out)?;
     }
     if wanted.is_root() {
-        for section in ["cluster", "nodes"]
-            .iter()
-            .chain(&DEVICE_SECTIONS)
-            .chain(&SITE_SECTIONS)
-            .map(|name| path(&[name]))
-        {
+        let fixed =
+            SECTIONS.iter().filter(|section| !matches!(section.rollback, Rollback::With(_)));
+        for section in fixed.map(|section| path(&[section.name])) {
             if run.state().config.value(&section) != then.value(&section) {
                 left_out.push(format!("{section}: is not rolled back"));
             }

@@ -1,7 +1,7 @@
 //! `config_undo`: takes one change back, and leaves those that came after it.
 
 use super::config_get::values_at;
-use super::rollback::{self, SECTIONS, denied};
+use super::rollback::{self, denied};
 use crate::configuration::rollback_rules;
 use crate::error::within;
 use crate::{Job, JobError, Run};
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_core::{Path, diff, level};
+use tiebeam_core::{Path, diff, level, section};
 use tiebeam_proto::record::Change;
 
 pub(crate) static JOB: Job = Job {
@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
             "the revision; config_log lists them",
         )],
         examples: &[r#"{"revision": 17}"#],
-        locks: |_, _| SECTIONS.iter().map(|(section, _)| Lock::write(section)).collect(),
+        locks: |_, _| section::restorable().map(|(section, _)| Lock::write(section)).collect(),
         precheck: |params| within(params, "revision", 1..=i64::MAX),
         since_level: level::PER_NODE,
         ..Declaration::MODIFY
@@ -47,7 +47,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     let before = diff::undo(&after, &record.change, 0)?;
     let mut left_out = Vec::new();
     for at in places(&record.change) {
-        let Some((_, jobs)) = SECTIONS.iter().find(|(name, _)| *name == at.section()) else {
+        let Some((_, jobs)) = section::restorable().find(|(name, _)| *name == at.section()) else {
             left_out.push(format!("{at}: is not taken back"));
             continue;
         };
@@ -64,7 +64,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     rollback::end(&run, left_out)
 }
 
-/// The places that are taken back, each as a whole, in the order of [`SECTIONS`]: of a user and of
+/// The places that are taken back, each as a whole, in the order of the sections: of a user and of
 /// a certificate no part is.
 fn places(changes: &[Change]) -> Vec<Path> {
     let changed = changes.iter().map(|change| Path::of_change(&change.path));
@@ -77,7 +77,7 @@ fn places(changes: &[Change]) -> Vec<Path> {
         }
     };
     let wanted: BTreeSet<Path> = changed.map(whole).collect();
-    let order = |at: &Path| SECTIONS.iter().position(|(section, _)| *section == at.section());
+    let order = |at: &Path| section::restorable().position(|(section, _)| *section == at.section());
     let inner = |at: &Path| wanted.iter().any(|other| other != at && other.covers(at));
     let mut places: Vec<Path> = wanted.iter().filter(|at| !inner(at)).cloned().collect();
     places.sort_by_key(order);

@@ -14,17 +14,6 @@ use tiebeam_core::proposal::Write;
 use tiebeam_core::tree::sealed_digest;
 use tiebeam_core::{Path, schema};
 
-/// The sections that can be rolled back, in the order in which it is done (a schema before what
-/// it covers), with the jobs that a caller must be allowed for each.
-pub(crate) const SECTIONS: [(&str, &[&str]); 6] = [
-    ("settings", &["general_settings"]),
-    ("ssl", &["general_settings", "cert_update"]),
-    ("groups", &["group_create", "group_delete"]),
-    ("users", &["user_create", "user_modify", "user_delete"]),
-    ("schemas", &["config_schema_set"]),
-    ("app", &["config_set", "config_delete"]),
-];
-
 /// Why the caller may not use the jobs of a section.
 pub(crate) fn denied(run: &Run, jobs: &[&str]) -> Option<String> {
     jobs.iter().find_map(|name| {

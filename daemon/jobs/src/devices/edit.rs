@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_core::schema::DEVICE_SECTIONS;
+use tiebeam_core::section;
 use tiebeam_core::{State, level};
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::hold::{Hold, Undo};
@@ -49,7 +49,7 @@ pub(crate) type Edit = fn(&mut Registry, &Params) -> Result<Edited, RpcError>;
 /// What the declarations of these jobs share. Rules span the sections, and an edit takes
 /// milliseconds, so each job locks them all.
 pub(crate) const DECLARATION: Declaration = Declaration {
-    locks: |_, _| DEVICE_SECTIONS.iter().map(Lock::write).collect(),
+    locks: |_, _| section::of_devices().map(Lock::write).collect(),
     since_level: level::DEVICES,
     ..Declaration::MODIFY
 };
@@ -116,7 +116,7 @@ pub(crate) fn check_unused(registry: &Registry) -> Result<(), RpcError> {
 
 /// Makes the edit in a job, which is planned again if the registry changes meanwhile.
 pub(crate) fn plan(run: &Run, edit: Edit) -> Result<(Registry, Edited), JobError> {
-    for section in DEVICE_SECTIONS {
+    for section in section::of_devices() {
         run.revision_at(&path(&[section]));
     }
     Ok(edited(&run.state(), run.params(), edit)?)

@@ -1,0 +1,99 @@
+//! The top-level sections of the configuration, one row each.
+//!
+//! Validation, `config_set`, `config_rollback` and `config_undo` all read this table, so a new
+//! section is one new row.
+
+use crate::level;
+
+/// A top-level key of the configuration tree.
+#[derive(Debug)]
+pub struct Section {
+    /// The key.
+    pub name: &'static str,
+    /// The feature level from which apply accepts the section.
+    pub since_level: u32,
+    /// The jobs that change the section, as a hint names them after "use".
+    pub changed_by: Option<&'static str>,
+    /// The rule for `config_rollback` and `config_undo`.
+    pub rollback: Rollback,
+}
+
+/// The rule for rolling a section back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rollback {
+    /// Allowed for a caller who may run all of these jobs.
+    With(&'static [&'static str]),
+    /// Never, because the section mirrors raft's membership.
+    Membership,
+    /// Never, because the jobs on devices check rules that span their sections.
+    Devices,
+    /// Never, because the section describes files and systems outside the cluster.
+    External,
+}
+
+const DEVICE_JOBS: &str = "the jobs of the group devices";
+const FIRMWARE_JOBS: &str = "the jobs of the group firmware";
+
+const fn row(
+    name: &'static str,
+    since_level: u32,
+    jobs: &'static str,
+    rollback: Rollback,
+) -> Section {
+    Section { name, since_level, changed_by: Some(jobs), rollback }
+}
+
+/// All sections. A rollback goes in this order, so a schema comes before the values that it covers.
+pub static SECTIONS: &[Section] = &[
+    row("settings", 0, "general_settings", Rollback::With(&["general_settings"])),
+    row(
+        "ssl",
+        0,
+        "cert_update or general_settings",
+        Rollback::With(&["general_settings", "cert_update"]),
+    ),
+    row(
+        "groups",
+        0,
+        "group_create or group_delete",
+        Rollback::With(&["group_create", "group_delete"]),
+    ),
+    row(
+        "users",
+        0,
+        "user_create, user_modify, user_passwd or user_delete",
+        Rollback::With(&["user_create", "user_modify", "user_delete"]),
+    ),
+    row("schemas", 0, "config_schema_set", Rollback::With(&["config_schema_set"])),
+    row("app", 0, "config_set", Rollback::With(&["config_set", "config_delete"])),
+    Section { name: "cluster", since_level: 0, changed_by: None, rollback: Rollback::Membership },
+    row("nodes", 0, "the jobs of the group cluster", Rollback::Membership),
+    row("advice", level::ACTS, DEVICE_JOBS, Rollback::Devices),
+    row("credentials", level::DEVICES, DEVICE_JOBS, Rollback::Devices),
+    row("devices", level::DEVICES, DEVICE_JOBS, Rollback::Devices),
+    row("profiles", level::DEVICES, DEVICE_JOBS, Rollback::Devices),
+    row("programs", level::DEVICES, DEVICE_JOBS, Rollback::Devices),
+    row("feeds", level::FEEDS, "feed_set", Rollback::External),
+    row("firmware", level::FIRMWARE, FIRMWARE_JOBS, Rollback::External),
+    row("remote_volumes", level::FIRMWARE, "remote_volume_add", Rollback::External),
+    row("vcenters", level::FIRMWARE, FIRMWARE_JOBS, Rollback::External),
+];
+
+/// The section with this name, at any feature level.
+pub fn find(name: &str) -> Option<&'static Section> {
+    SECTIONS.iter().find(|section| section.name == name)
+}
+
+/// The sections that can be rolled back, each with the jobs that the caller must be allowed.
+pub fn restorable() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
+    SECTIONS.iter().filter_map(|section| match section.rollback {
+        Rollback::With(jobs) => Some((section.name, jobs)),
+        _ => None,
+    })
+}
+
+/// The names of the sections that describe devices.
+pub fn of_devices() -> impl Iterator<Item = &'static str> {
+    let sections = SECTIONS.iter().filter(|section| section.rollback == Rollback::Devices);
+    sections.map(|section| section.name)
+}
