@@ -10,12 +10,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::fixture;
+use tiebeam_core::member::NodeState;
 use tiebeam_core::proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
 use tiebeam_core::{ApplyResult, Path, State, Tree, admit, schema};
+use tiebeam_jobs::world::stub;
 use tiebeam_jobs::world::{
     CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
     SealedSecret,
 };
+use tiebeam_jobs::world::{Cluster, History, Secrets};
 use tiebeam_jobs::{CommandRequest, JobError, Run, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord, Mode, Stages};
 use tiebeam_proto::time::Time;
@@ -23,109 +26,52 @@ use tiebeam_proto::timeline::Seen;
 
 type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-fn unasked<T>() -> Result<T, JobError> {
-    Err(JobError::Failed("no job of this test asks for it".to_owned()))
-}
-
 /// A world that hashes passwords and has nothing else.
 struct Nowhere;
 
-impl World for Nowhere {
-    fn master(&self) -> (u32, u64) {
-        (11, 2)
+impl stub::StubWorld for Nowhere {
+    fn secrets(&self) -> &dyn Secrets {
+        self
     }
-    fn now(&self) -> Time {
-        Time::default()
+
+    fn history(&self) -> &dyn History {
+        self
     }
-    fn clock_off_us(&self) -> Option<i64> {
-        None
+
+    fn cluster(&self) -> &dyn Cluster {
+        self
     }
+
+    fn latest_state(&self) -> Arc<State> {
+        Arc::default()
+    }
+
+    fn submitted_to(&self) -> u32 {
+        11
+    }
+}
+
+impl stub::StubSecrets for Nowhere {
     fn hash_password(&self, _: String) -> Later<Result<String, JobError>> {
         Box::pin(std::future::ready(Ok("$argon2id$of-a-test".to_owned())))
     }
-    fn check_ready_hash(&self, _: &str) -> Result<(), JobError> {
-        unasked()
-    }
-    fn seal(&self, _: &Path, _: &Value) -> Result<SealedSecret, JobError> {
-        unasked()
-    }
+
     fn derive(&self, _: &str, _: &str) -> DerivedSecret {
         DerivedSecret { hash: String::new(), nonce: String::new() }
     }
-    fn first_job_of(&self, _: &str) -> u64 {
-        0
-    }
-    fn revision(&self, _: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
-        unasked()
-    }
+}
+
+impl stub::StubHistory for Nowhere {
     fn tree_at(&self, _: u64) -> Result<Tree, JobError> {
         // Before the second administrator was made: a rollback to it takes that one away.
         Ok(fixture::state().config)
     }
-    fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
-        unasked()
+}
+
+impl stub::StubCluster for Nowhere {
+    fn master(&self) -> (u32, u64) {
+        (11, 2)
     }
-    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
-        unasked()
-    }
-    fn node_facts(&self, _: u32) -> Value {
-        Value::Null
-    }
-    fn node_state(&self, _: u32) -> &'static str {
-        "online"
-    }
-    fn node_booted(&self, _: u32) -> Option<String> {
-        None
-    }
-    fn health(&self) -> Value {
-        Value::Null
-    }
-    fn wait_published(&self, _: u32, _: u64, _: u64) -> Later<bool> {
-        Box::pin(std::future::ready(false))
-    }
-    fn check_certificate(&self, _: &CertificateInput) -> Result<CheckedCertificate, JobError> {
-        unasked()
-    }
-    fn certificates(&self) -> Value {
-        Value::Null
-    }
-    fn verify_history(&self) -> Later<Result<Value, JobError>> {
-        Box::pin(std::future::ready(unasked()))
-    }
-    fn command(&self, _: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
-        Box::pin(std::future::ready(unasked()))
-    }
-    fn recorded(&self, _: &str) -> Option<Value> {
-        None
-    }
-    fn record(&self, _: &str, _: Value) -> Later<Result<Value, JobError>> {
-        Box::pin(std::future::ready(unasked()))
-    }
-    fn run_child(&self, _: ChildJob) -> Later<Result<Arc<JobRecord>, JobError>> {
-        Box::pin(std::future::ready(unasked()))
-    }
-    fn ca_fingerprint(&self) -> Result<String, JobError> {
-        unasked()
-    }
-    fn latest_state(&self) -> Arc<State> {
-        Arc::default()
-    }
-    fn caught_up(&self, _: u32) -> bool {
-        false
-    }
-    fn sleep(&self, _: u64) -> Later<()> {
-        Box::pin(std::future::ready(()))
-    }
-    fn submitted_to(&self) -> u32 {
-        11
-    }
-    fn transfer_leadership(&self, _: &[u32]) -> Later<Result<(), JobError>> {
-        Box::pin(std::future::ready(unasked()))
-    }
-    fn collect_debug(&self, _: DebugRequest) -> Later<Result<DebugArchive, JobError>> {
-        Box::pin(std::future::ready(unasked()))
-    }
-    fn progress(&self, _: u8, _: &str) {}
 }
 
 /// A job as somebody asks for it.

@@ -244,3 +244,25 @@ impl State {
         }
     }
 }
+
+/// A member's liveness as one node sees it. Suspension is in the configuration instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeState {
+    /// It was heard within an election timeout.
+    Online,
+    /// It was not heard, or it is no member.
+    Offline,
+    /// It is still catching up after its join.
+    Joining,
+}
+
+impl NodeState {
+    /// The word in the outputs of jobs.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            NodeState::Online => "online",
+            NodeState::Offline => "offline",
+            NodeState::Joining => "joining",
+        }
+    }
+}

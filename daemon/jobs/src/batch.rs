@@ -9,6 +9,7 @@ use crate::{JobError, Run};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Map, Value, json};
 use tiebeam_core::declaration::{Param, ParamType, Params};
+use tiebeam_core::member::NodeState;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -161,7 +162,7 @@ pub(crate) async fn on_nodes(
 /// What is said while these nodes are at it. One that is offline is waited for: it may come back,
 /// and may have begun before it went.
 fn under_way(run: &Run, batch: &[u32]) -> String {
-    let is_offline = |node: &u32| run.world().node_state(*node) == "offline";
+    let is_offline = |node: &u32| run.cluster().node_state(*node) == NodeState::Offline;
     let offline: Vec<u32> = batch.iter().copied().filter(is_offline).collect();
     let named = select::listed(batch);
     if offline.is_empty() {

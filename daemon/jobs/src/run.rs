@@ -4,6 +4,7 @@
 use crate::error::JobError;
 use crate::reader::HistoryReader;
 use crate::world::{ChildJob, CommandRequest, World};
+use crate::world::{Clock, Cluster, Devices, History, Secrets};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -56,12 +57,16 @@ impl Run {
 
     /// The caller at this moment.
     pub fn principal(&self) -> Principal<'_> {
-        Principal { user: self.caller(), now: self.world().expiry_clock() }
+        Principal { user: self.caller(), now: self.world().clock().expiry_clock() }
     }
 
     /// The caller, for the question of which jobs are the caller's to see.
     pub fn viewer(&self) -> Viewer {
-        Viewer::new(&self.state(), self.caller(), self.world().first_job_of(self.caller()))
+        Viewer::new(
+            &self.state(),
+            self.caller(),
+            self.world().history().first_job_of(self.caller()),
+        )
     }
 
     /// Runs a job function that scans the history, on a thread where it may block.
@@ -70,7 +75,7 @@ impl Run {
         function: fn(&Run, &dyn HistoryReader) -> Result<Value, JobError>,
     ) -> BoxFuture<'static, Result<Value, JobError>> {
         let world = self.shared.world.clone();
-        world.read_history(Box::new(move |history| function(&self, history)))
+        world.history().read_history(Box::new(move |history| function(&self, history)))
     }
 
     /// Whether this is the dry run of an act.
@@ -85,7 +90,7 @@ impl Run {
 
     /// Why the job is to begin nothing more, if there is a reason.
     pub fn stop_reason(&self) -> Option<JobError> {
-        JobError::to_stop(&*self.world().own_job()?, self.world().clock_us())
+        JobError::to_stop(&*self.world().own_job()?, self.world().clock().clock_us())
     }
 
     /// Tells that so many of `count` things are done.
@@ -96,9 +101,9 @@ impl Run {
     /// Waits for one more lock, which the job then holds until its end.
     pub async fn acquire(&self, lock: Lock) -> Result<(), JobError> {
         while self.world().own_job().is_some_and(|job| !job.locks.contains(&lock)) {
-            self.stop_reason().map_or(Ok(()), Err)?;
+            self.ensure_not_stopped()?;
             match self.world().latest_state().locks_held.conflicts(std::slice::from_ref(&lock)) {
-                true => self.world().sleep(50).await,
+                true => self.world().clock().sleep(50).await,
                 false => self.world().acquire(lock.clone()).await?,
             }
         }
@@ -153,6 +158,51 @@ impl Run {
         &*self.shared.world
     }
 
+    /// Wall clock and cluster time.
+    pub fn clock(&self) -> &dyn Clock {
+        self.world().clock()
+    }
+
+    /// Hashing, encryption and certificates.
+    pub fn secrets(&self) -> &dyn Secrets {
+        self.world().secrets()
+    }
+
+    /// Archived jobs and old revisions.
+    pub fn history(&self) -> &dyn History {
+        self.world().history()
+    }
+
+    /// The members, as the master sees them.
+    pub fn cluster(&self) -> &dyn Cluster {
+        self.world().cluster()
+    }
+
+    /// Requests to probes and image stores.
+    pub fn devices(&self) -> &dyn Devices {
+        self.world().devices()
+    }
+
+    /// The node on which this function runs.
+    pub fn master(&self) -> u32 {
+        let (node, _) = self.cluster().master();
+        node
+    }
+
+    /// The newest raft term. A run whose term is over must not act any more.
+    pub fn term(&self) -> u64 {
+        let (_, term) = self.cluster().master();
+        term
+    }
+
+    /// Returns the error with which the job ends, if it is cancelled or past its deadline.
+    pub(crate) fn ensure_not_stopped(&self) -> Result<(), JobError> {
+        match self.stop_reason() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
+    }
+
     /// The State that the run is made against; what is looked at here is not remembered as read,
     /// so a job that changes something looks at the configuration through [`Run::get`].
     pub fn state(&self) -> Arc<State> {
@@ -189,13 +239,14 @@ impl Run {
     pub fn set_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
         let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
         let is_same = |stored: &Value| {
-            tree::sealed_text(stored).is_some_and(|text| self.world().is_sealed_value(text, value))
+            tree::sealed_text(stored)
+                .is_some_and(|text| self.world().secrets().is_sealed_value(text, value))
         };
         if let Some(stored) = stored.filter(is_same) {
             self.revision_at(path);
             return self.set(path, stored);
         }
-        let sealed = self.world().seal(path, value)?;
+        let sealed = self.world().secrets().seal(path, value)?;
         self.set(path, tree::sealed(&sealed.text, &sealed.digest))
     }
 
@@ -236,7 +287,7 @@ impl Run {
     }
 
     fn derive(&self, field: &str, purpose: &str, subject: &str, form: Option<String>) -> String {
-        let derived = self.world().derive(purpose, subject);
+        let derived = self.world().secrets().derive(purpose, subject);
         self.draft().derive(DerivedSecretRef {
             field: field.to_owned(),
             purpose: purpose.to_owned(),

@@ -1,4 +1,10 @@
-//! The outside as a job function may ask for it. The daemon implements it; tests have their own.
+//! The interfaces through which a job function reaches everything outside itself.
+//!
+//! A job touches no file, clock or network, so tests and the simulation can run it twice and
+//! compare the plans. The daemon implements these traits. Tests override parts of `stub`.
+
+#[cfg(any(test, feature = "stub"))]
+pub mod stub;
 
 use crate::error::JobError;
 use crate::reader::Reading;
@@ -10,9 +16,9 @@ use tiebeam_core::act::RequestPolicy;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::expiry::Now;
 use tiebeam_core::lock::Lock;
+use tiebeam_core::member::NodeState;
 use tiebeam_core::{Path, State, Tree};
 use tiebeam_devices::act::Act;
-use tiebeam_devices::cell::CheckFailureKind;
 use tiebeam_devices::firmware::image_requests::ImageRequest;
 use tiebeam_devices::probe_protocol::{Survey, SurveyResult};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -206,65 +212,18 @@ pub struct DebugArchive {
     pub failed: Vec<(u32, String)>,
 }
 
-/// The outside of a job function.
+/// The running job's own commands, records and child jobs, and access to everything else.
 pub trait World: Send + Sync {
-    /// The node this runs on and its term as master.
-    fn master(&self) -> (u32, u64);
-    /// The wall clock. A job of the long path gets the time of its start, so that
-    /// a re-run sees the same.
-    fn now(&self) -> Time;
-    /// By how many microseconds the wall clock of this node is off, if it is suspect.
-    fn clock_off_us(&self) -> Option<i64>;
-    /// The same, also where the clock is off by too little to be suspect.
-    fn clock_error_us(&self) -> i64 {
-        self.clock_off_us().unwrap_or(0)
-    }
-    /// Hashes a password (argon2id), off the async threads.
-    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>>;
-    /// Checks a hash that a migration brings; the error says what is accepted.
-    fn check_ready_hash(&self, hash: &str) -> Result<(), JobError>;
-    /// Seals a secret value that is to stand at `place`.
-    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError>;
-    /// Whether a sealed text holds this value, under the newest key.
-    fn is_sealed_value(&self, _sealed: &str, _value: &Value) -> bool {
-        false
-    }
-    /// Derives a secret for `subject`; the caller of the job gets it, nobody stores it.
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret;
-    /// The record of the job that made `revision`; `None` for the first revision of a cluster.
-    fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
-    /// Runs `reading` on a thread where it may block, once few others read.
-    fn read_history(&self, _reading: Reading) -> BoxFuture<'static, Result<Value, JobError>> {
-        Box::pin(async { Err(JobError::failed("there is no history here")) })
-    }
-    /// The sequence number from which the jobs of this name are those of its present account.
-    fn first_job_of(&self, user: &str) -> u64;
-    /// A job, live or archived; `None` if there is none of this id.
-    fn job(&self, id: &str) -> Result<Option<Seen>, JobError>;
-    /// The last job before this one that was called alike and went well.
-    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
-    /// The configuration at a kept revision.
-    fn tree_at(&self, revision: u64) -> Result<Tree, JobError>;
-    /// What is known of a node that answers: version, applied index, uptime, load, disk, …
-    fn node_facts(&self, node: u32) -> Value;
-    /// `online`, `offline`, `joining`; a suspended node is told from the configuration.
-    fn node_state(&self, node: u32) -> &'static str;
-    /// Whether a node has spoken after this cluster time. A dead node stays `online` for a moment.
-    fn seen_since(&self, _node: u32, _since_us: u64) -> bool {
-        true
-    }
-    /// When a node booted, if known, as RFC 3339.
-    fn node_booted(&self, node: u32) -> Option<String>;
-    /// Health of the cluster as this node sees it: `{"ok": bool, …}`.
-    fn health(&self) -> Value;
-    /// Waits until `node` has published at least `revision`; false after `timeout_s`.
-    fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool>;
-    /// Checks a certificate before it is used.
-    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError>;
-    /// The certificates in use: of clients' port, of this node, of the cluster's authority.
-    fn certificates(&self) -> Value;
-    /// Verifies the whole kept history against the chain.
-    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>>;
+    /// Wall clock and cluster time.
+    fn clock(&self) -> &dyn Clock;
+    /// Hashing, encryption and certificates.
+    fn secrets(&self) -> &dyn Secrets;
+    /// Archived jobs and old revisions.
+    fn history(&self) -> &dyn History;
+    /// The members, as the master sees them.
+    fn cluster(&self) -> &dyn Cluster;
+    /// Requests to probes and image stores.
+    fn devices(&self) -> &dyn Devices;
     /// Runs a command, for [`Run::command`](crate::Run::command), which notes what a job asks for:
     /// intent, start, result, each durable. Returns its recorded result at once if it has one.
     fn command(
@@ -272,66 +231,12 @@ pub trait World: Send + Sync {
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
     /// This job as the newest State has it; `None` if it is done in one entry.
-    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
-        None
-    }
-    /// Cluster time. A decision that rests on it has to be recorded.
-    fn clock_us(&self) -> u64 {
-        self.latest_state().clock_us
-    }
-    /// The moment by which permits and tokens expire.
-    fn expiry_clock(&self) -> Now {
-        Now { clock_us: self.clock_us(), wall: self.now() }
-    }
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
     /// Tries once to take one more lock. [`World::own_job`] tells whether that worked.
-    fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {
-        Box::pin(async move { Err(JobError::Failed(format!("{lock} cannot be taken here"))) })
-    }
-    /// Has a member look at devices. The log gets nothing of a survey.
-    fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, SurveyResult> {
-        let _ = (node, survey);
-        Box::pin(async {
-            Err(CheckFailureKind::Failed.because("no device can be reached from here"))
-        })
-    }
-    /// Has a member do something with its image files. The log gets nothing of that.
-    fn image_request(
-        &self,
-        _node: u32,
-        _request: ImageRequest,
-    ) -> BoxFuture<'static, Result<Value, String>> {
-        Box::pin(async { Err("there are no images here".to_owned()) })
-    }
-    /// The daemon's run on a member, which restarts if that run is `_ending`.
-    fn daemon_instance(
-        &self,
-        _node: u32,
-        _ending: String,
-    ) -> BoxFuture<'static, Option<DaemonInstance>> {
-        Box::pin(async { None })
-    }
-    /// Sends a test message through a feed.
-    fn test_feed(&self, _name: String) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(async { Err("nothing is sent from here".to_owned()) })
-    }
-    /// The record of a job, live or archived.
-    fn record_of(&self, _job: &str) -> Option<Arc<JobRecord>> {
-        None
-    }
-    /// What a running job last said of its progress.
-    fn progress_of(&self, _job: &str) -> Option<String> {
-        None
-    }
-    /// Why the master's last try failed at what it owes: the return of a `held` device, a `feed`.
-    fn last_retry_error(&self, _kind: &str, _subject: &str) -> Option<String> {
-        None
-    }
+    fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>>;
     /// A command that an earlier run of this job recorded and that is not among those that this run
     /// asked for, if there is one.
-    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        let _ = asked;
-        None
-    }
+    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String>;
     /// What an earlier run of this job recorded under this key, on whichever master.
     fn recorded(&self, key: &str) -> Option<Value>;
     /// Records what was decided by something else than the job's inputs, for every later run.
@@ -347,18 +252,103 @@ pub trait World: Send + Sync {
     /// # Errors
     /// It made no job.
     fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
-    /// SHA-256 of the certificate of the cluster's authority, hex: what a token to join carries.
-    fn ca_fingerprint(&self) -> Result<String, JobError>;
     /// The newest State, for jobs that wait for something: what a job decides comes from the State
     /// that it was given.
     fn latest_state(&self) -> Arc<State>;
+    /// The node that was the master when the job was submitted.
+    fn submitted_to(&self) -> u32;
+    /// Tells how far the job is; best effort.
+    fn progress(&self, percent: u8, text: &str);
+}
+
+/// Wall clock and cluster time.
+pub trait Clock: Send + Sync {
+    /// The wall clock. A job of the long path gets the time of its start, so that
+    /// a re-run sees the same.
+    fn now(&self) -> Time;
+    /// By how many microseconds the wall clock of this node is off, if it is suspect.
+    fn clock_off_us(&self) -> Option<i64>;
+    /// The same, also where the clock is off by too little to be suspect.
+    fn clock_error_us(&self) -> i64;
+    /// Cluster time. A decision that rests on it has to be recorded.
+    fn clock_us(&self) -> u64;
+    /// The moment by which permits and tokens expire.
+    fn expiry_clock(&self) -> Now;
+    /// Waits, but not once the job is to stop.
+    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
+}
+
+/// Hashing, encryption and certificates. A job never sees a key.
+pub trait Secrets: Send + Sync {
+    /// Hashes a password (argon2id), off the async threads.
+    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>>;
+    /// Checks a hash that a migration brings; the error says what is accepted.
+    fn check_ready_hash(&self, hash: &str) -> Result<(), JobError>;
+    /// Seals a secret value that is to stand at `place`.
+    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError>;
+    /// Whether a sealed text holds this value, under the newest key.
+    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool;
+    /// Derives a secret for `subject`; the caller of the job gets it, nobody stores it.
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret;
+    /// Checks a certificate before it is used.
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError>;
+    /// The certificates in use: of clients' port, of this node, of the cluster's authority.
+    fn certificates(&self) -> Value;
+    /// SHA-256 of the certificate of the cluster's authority, hex: what a token to join carries.
+    fn ca_fingerprint(&self) -> Result<String, JobError>;
+}
+
+/// Archived jobs and old revisions.
+pub trait History: Send + Sync {
+    /// The record of the job that made `revision`; `None` for the first revision of a cluster.
+    fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
+    /// Runs `reading` on a thread where it may block, once few others read.
+    fn read_history(&self, reading: Reading) -> BoxFuture<'static, Result<Value, JobError>>;
+    /// The sequence number from which the jobs of this name are those of its present account.
+    fn first_job_of(&self, user: &str) -> u64;
+    /// A job, live or archived; `None` if there is none of this id.
+    fn job(&self, id: &str) -> Result<Option<Seen>, JobError>;
+    /// The last job before this one that was called alike and went well.
+    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
+    /// The configuration at a kept revision.
+    fn tree_at(&self, revision: u64) -> Result<Tree, JobError>;
+    /// Verifies the whole kept history against the chain.
+    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>>;
+    /// The record of a job, live or archived.
+    fn record_of(&self, job: &str) -> Option<Arc<JobRecord>>;
+    /// What a running job last said of its progress.
+    fn progress_of(&self, job: &str) -> Option<String>;
+}
+
+/// The members, as the master sees them.
+pub trait Cluster: Send + Sync {
+    /// The node this runs on and its term as master.
+    fn master(&self) -> (u32, u64);
+    /// What is known of a node that answers: version, applied index, uptime, load, disk, …
+    fn node_facts(&self, node: u32) -> Value;
+    /// Liveness only. The configuration says whether a node is suspended.
+    fn node_state(&self, node: u32) -> NodeState;
+    /// Whether a node has spoken after this cluster time. A dead node stays `online` for a moment.
+    fn seen_since(&self, node: u32, since_us: u64) -> bool;
+    /// When a node booted, if known, as RFC 3339.
+    fn node_booted(&self, node: u32) -> Option<String>;
+    /// Health of the cluster as this node sees it: `{"ok": bool, …}`.
+    fn health(&self) -> Value;
+    /// Waits until `node` has published at least `revision`; false after `timeout_s`.
+    fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool>;
+    /// The daemon that runs on a member. It restarts if its run id is `ending`.
+    fn daemon_instance(
+        &self,
+        node: u32,
+        ending: String,
+    ) -> BoxFuture<'static, Option<DaemonInstance>>;
+    /// Sends a test message through a feed.
+    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
+    /// The error of the master's last attempt to return a `held` device, or to deliver a `feed`.
+    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String>;
     /// Whether a member has applied nearly everything that this node has: what makes a voter of it
     /// costs the others nothing.
     fn caught_up(&self, node: u32) -> bool;
-    /// Waits, but not once the job is to stop.
-    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
-    /// The node that was the master when the job was submitted.
-    fn submitted_to(&self) -> u32;
     /// Hands leadership to the first of these members that takes it, or, if none is named, to the
     /// voter that is furthest. The error says why nobody took it; without one this node leads no
     /// more, the job goes on on the new master from its start, and whatever this run comes to is
@@ -369,6 +359,16 @@ pub trait World: Send + Sync {
         &self,
         request: DebugRequest,
     ) -> BoxFuture<'static, Result<DebugArchive, JobError>>;
-    /// Tells how far the job is; best effort.
-    fn progress(&self, percent: u8, text: &str);
+}
+
+/// Requests to probes and image stores. They leave nothing in the log.
+pub trait Devices: Send + Sync {
+    /// Has a member probe devices.
+    fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, SurveyResult>;
+    /// Sends a request to a member's image store.
+    fn image_request(
+        &self,
+        node: u32,
+        request: ImageRequest,
+    ) -> BoxFuture<'static, Result<Value, String>>;
 }

@@ -34,6 +34,7 @@ use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::commit_wait::{CommitStatus, MemberProgress};
 use tiebeam_core::expiry::Now;
+use tiebeam_core::member::NodeState;
 use tiebeam_core::member::RaftId;
 use tiebeam_executor::commit_wait::{self, CommitWait, MemberView};
 use tiebeam_replica::LogPosition;
@@ -269,16 +270,17 @@ impl Cluster {
 
     /// Whether a node is a member that does not answer.
     pub fn is_offline(&self, node: u32) -> bool {
-        self.applied.state().members.contains_key(&node) && self.node_state(node) == "offline"
+        self.applied.state().members.contains_key(&node)
+            && self.node_state(node) == NodeState::Offline
     }
 
-    /// A node's state in one word: `online`, `offline` or `joining`.
-    pub fn node_state(&self, node: u32) -> &'static str {
+    /// A node that is no member counts as offline.
+    pub fn node_state(&self, node: u32) -> NodeState {
         let state = self.applied.state();
         match state.members.get(&node) {
-            Some(member) if member.joining => "joining",
-            Some(member) if self.is_online(member.raft_id) => "online",
-            _ => "offline",
+            Some(member) if member.joining => NodeState::Joining,
+            Some(member) if self.is_online(member.raft_id) => NodeState::Online,
+            _ => NodeState::Offline,
         }
     }
 

@@ -5,7 +5,7 @@ use crate::engine::Engine;
 use std::sync::Arc;
 use tiebeam_core::{Path, State};
 use tiebeam_executor::submit::Admitted;
-use tiebeam_jobs::World;
+use tiebeam_jobs::world::History;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 fn stale(why: String) -> RpcError {

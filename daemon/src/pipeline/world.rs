@@ -20,6 +20,7 @@ use tiebeam_core::apply::incarnate::GAP;
 use tiebeam_core::apply::retention::TREE_EVERY;
 use tiebeam_core::expiry::Now;
 use tiebeam_core::lock::Lock;
+use tiebeam_core::member::NodeState;
 use tiebeam_core::proposal::{Acquire, Body};
 use tiebeam_core::{Path, State, Tree, diff};
 use tiebeam_devices::cell::CheckFailureKind;
@@ -32,6 +33,7 @@ use tiebeam_jobs::world::{
     CertificateInput, CheckedCertificate, ChildJob, CommandRequest, DaemonInstance, DebugArchive,
     DebugRequest, DerivedSecret, SealedSecret, World,
 };
+use tiebeam_jobs::world::{Clock, Cluster, Devices, History, Secrets};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -122,10 +124,96 @@ impl JobWorld {
 }
 
 impl World for JobWorld {
-    fn master(&self) -> (u32, u64) {
-        (self.engine.identity.node_id, self.engine.role.borrow().term)
+    fn clock(&self) -> &dyn Clock {
+        self
     }
 
+    fn secrets(&self) -> &dyn Secrets {
+        self
+    }
+
+    fn history(&self) -> &dyn History {
+        self
+    }
+
+    fn cluster(&self) -> &dyn Cluster {
+        self
+    }
+
+    fn devices(&self) -> &dyn Devices {
+        self
+    }
+
+    fn command(
+        &self,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+        let (engine, live) = (self.engine.clone(), self.acting());
+        Box::pin(async move { command::run(&engine, live?, request).await })
+    }
+
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
+        self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
+    }
+
+    fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {
+        let (engine, live) = (self.engine.clone(), self.acting());
+        Box::pin(async move {
+            let job = live?.sequence;
+            put(&engine, job, Body::Acquire(Acquire { job, lock })).await
+        })
+    }
+
+    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+        let live = self.facts.live.as_ref()?;
+        unasked(&self.engine.applied.state(), live.sequence, asked)
+    }
+
+    fn recorded(&self, key: &str) -> Option<Value> {
+        let live = self.facts.live.as_ref()?;
+        recorded(&self.engine.applied.state(), live.sequence, key)
+    }
+
+    fn record(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
+        let (engine, live, key) = (self.engine.clone(), self.facts.live.clone(), key.to_owned());
+        Box::pin(async move {
+            let live = live.ok_or_else(|| {
+                JobError::failed("a job that is done in one entry is never run again")
+            })?;
+            record(&engine, live.sequence, key, value).await
+        })
+    }
+
+    fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+        let (engine, live) = (self.engine.clone(), self.acting());
+        Box::pin(async move { child_job::run(&engine, live?.sequence, part).await })
+    }
+
+    fn latest_state(&self) -> Arc<State> {
+        self.engine.applied.state()
+    }
+
+    fn submitted_to(&self) -> u32 {
+        let live = self.facts.live.as_ref();
+        let id = live.and_then(|live| tiebeam_core::job::parse_job_id(&live.id));
+        id.map_or(self.engine.identity.node_id, |(node, _)| node)
+    }
+
+    fn progress(&self, percent: u8, text: &str) {
+        let Some(LiveJob { id, .. }) = &self.facts.live else { return };
+        let state = self.engine.applied.state();
+        let Some(job) = state.live_job(id) else { return };
+        let (job, user) = (id.clone(), job.record.user.to_string());
+        self.engine.metrics.progress.note(ProgressUpdate {
+            job,
+            user,
+            percent,
+            text: text.to_owned(),
+        });
+    }
+}
+
+impl Clock for JobWorld {
     fn now(&self) -> Time {
         self.engine.proposer.wall()
     }
@@ -138,6 +226,23 @@ impl World for JobWorld {
         self.engine.cluster.clocks.error_us(&self.engine.applied.state())
     }
 
+    fn expiry_clock(&self) -> Now {
+        self.engine.expiry_clock()
+    }
+
+    fn clock_us(&self) -> u64 {
+        self.engine.applied.clock_us()
+    }
+
+    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
+        let wait = self.unless_stopped(tokio::time::sleep(Duration::from_millis(milliseconds)));
+        Box::pin(async move {
+            wait.await;
+        })
+    }
+}
+
+impl Secrets for JobWorld {
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
         let engine = self.engine.clone();
         Box::pin(async move {
@@ -176,12 +281,25 @@ impl World for JobWorld {
         keys.is_of_newest(sealed) && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
     }
 
-    fn first_job_of(&self, user: &str) -> u64 {
-        self.engine.first_job_of(user)
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+        serving::check(&self.engine, offer)
     }
 
-    fn expiry_clock(&self) -> Now {
-        self.engine.expiry_clock()
+    fn certificates(&self) -> Value {
+        serving::facts(&self.engine)
+    }
+
+    fn ca_fingerprint(&self) -> Result<String, JobError> {
+        let facts = serving::facts(&self.engine);
+        let found = facts["authority"]["fingerprint"].as_str();
+        let found = found.map(|text| text.trim_start_matches("sha256:").to_owned());
+        found.ok_or_else(|| JobError::failed("the authority's certificate cannot be read"))
+    }
+}
+
+impl History for JobWorld {
+    fn first_job_of(&self, user: &str) -> u64 {
+        self.engine.first_job_of(user)
     }
 
     fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
@@ -245,11 +363,33 @@ impl World for JobWorld {
         if at == revision { Ok(tree) } else { Err(unknown()) }
     }
 
+    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            let verified = in_turn(&LONG_LOOK, move || health::verify_history(&engine)).await;
+            verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
+        })
+    }
+
+    fn record_of(&self, job: &str) -> Option<Arc<JobRecord>> {
+        Some(self.engine.job(job).ok()??.0)
+    }
+
+    fn progress_of(&self, job: &str) -> Option<String> {
+        Some(self.engine.metrics.progress.of(job)?.1)
+    }
+}
+
+impl Cluster for JobWorld {
+    fn master(&self) -> (u32, u64) {
+        (self.engine.identity.node_id, self.engine.role.borrow().term)
+    }
+
     fn node_facts(&self, node: u32) -> Value {
         health::node(&self.engine, node)
     }
 
-    fn node_state(&self, node: u32) -> &'static str {
+    fn node_state(&self, node: u32) -> NodeState {
         self.engine.cluster.node_state(node)
     }
 
@@ -292,46 +432,47 @@ impl World for JobWorld {
         Box::pin(async move { wait.await.unwrap_or(false) })
     }
 
-    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
-        serving::check(&self.engine, offer)
-    }
-
-    fn certificates(&self) -> Value {
-        serving::facts(&self.engine)
-    }
-
-    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
-        let engine = self.engine.clone();
-        Box::pin(async move {
-            let verified = in_turn(&LONG_LOOK, move || health::verify_history(&engine)).await;
-            verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
-        })
-    }
-
-    fn command(
+    fn daemon_instance(
         &self,
-        request: CommandRequest,
-    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        let (engine, live) = (self.engine.clone(), self.acting());
-        Box::pin(async move { command::run(&engine, live?, request).await })
+        node: u32,
+        ending: String,
+    ) -> BoxFuture<'static, Option<DaemonInstance>> {
+        let engine = self.engine.clone();
+        Box::pin(async move { super::restart::request(&engine, node, ending).await })
     }
 
-    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
-        self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
+    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
+        let (engine, job) =
+            (self.engine.clone(), self.acting().map(|live| live.id).unwrap_or_default());
+        Box::pin(async move { crate::background::feeds::test(&engine, &name, &job).await })
     }
 
-    fn clock_us(&self) -> u64 {
-        self.engine.applied.clock_us()
+    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String> {
+        self.engine.retry_errors.of(kind).remove(subject)
     }
 
-    fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {
-        let (engine, live) = (self.engine.clone(), self.acting());
-        Box::pin(async move {
-            let job = live?.sequence;
-            put(&engine, job, Body::Acquire(Acquire { job, lock })).await
-        })
+    fn caught_up(&self, node: u32) -> bool {
+        voters::is_near(&self.engine.cluster, &self.engine.applied.state(), node)
     }
 
+    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
+        let (engine, to) = (self.engine.clone(), to.to_vec());
+        Box::pin(async move { hand_over(&engine, &to).await })
+    }
+
+    fn collect_debug(
+        &self,
+        request: DebugRequest,
+    ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
+        let engine = self.engine.clone();
+        let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
+        Box::pin(
+            async move { crate::background::health::debug::collect(&engine, &job, request).await },
+        )
+    }
+}
+
+impl Devices for JobWorld {
     fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, SurveyResult> {
         let (engine, is_live) = (self.engine.clone(), self.facts.live.is_some());
         let look = self.unless_stopped(async move {
@@ -356,115 +497,6 @@ impl World for JobWorld {
                 async move { super::image_requests::run(&engine, node, request).await },
             );
         Box::pin(async move { done.await.ok_or("the job was stopped")? })
-    }
-
-    fn daemon_instance(
-        &self,
-        node: u32,
-        ending: String,
-    ) -> BoxFuture<'static, Option<DaemonInstance>> {
-        let engine = self.engine.clone();
-        Box::pin(async move { super::restart::request(&engine, node, ending).await })
-    }
-
-    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
-        let (engine, job) =
-            (self.engine.clone(), self.acting().map(|live| live.id).unwrap_or_default());
-        Box::pin(async move { crate::background::feeds::test(&engine, &name, &job).await })
-    }
-
-    fn record_of(&self, job: &str) -> Option<Arc<JobRecord>> {
-        Some(self.engine.job(job).ok()??.0)
-    }
-
-    fn progress_of(&self, job: &str) -> Option<String> {
-        Some(self.engine.metrics.progress.of(job)?.1)
-    }
-
-    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String> {
-        self.engine.retry_errors.of(kind).remove(subject)
-    }
-
-    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        let live = self.facts.live.as_ref()?;
-        unasked(&self.engine.applied.state(), live.sequence, asked)
-    }
-
-    fn recorded(&self, key: &str) -> Option<Value> {
-        let live = self.facts.live.as_ref()?;
-        recorded(&self.engine.applied.state(), live.sequence, key)
-    }
-
-    fn record(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
-        let (engine, live, key) = (self.engine.clone(), self.facts.live.clone(), key.to_owned());
-        Box::pin(async move {
-            let live = live.ok_or_else(|| {
-                JobError::failed("a job that is done in one entry is never run again")
-            })?;
-            record(&engine, live.sequence, key, value).await
-        })
-    }
-
-    fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
-        let (engine, live) = (self.engine.clone(), self.acting());
-        Box::pin(async move { child_job::run(&engine, live?.sequence, part).await })
-    }
-
-    fn ca_fingerprint(&self) -> Result<String, JobError> {
-        let facts = serving::facts(&self.engine);
-        let found = facts["authority"]["fingerprint"].as_str();
-        let found = found.map(|text| text.trim_start_matches("sha256:").to_owned());
-        found.ok_or_else(|| JobError::failed("the authority's certificate cannot be read"))
-    }
-
-    fn latest_state(&self) -> Arc<State> {
-        self.engine.applied.state()
-    }
-
-    fn caught_up(&self, node: u32) -> bool {
-        voters::is_near(&self.engine.cluster, &self.engine.applied.state(), node)
-    }
-
-    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
-        let wait = self.unless_stopped(tokio::time::sleep(Duration::from_millis(milliseconds)));
-        Box::pin(async move {
-            wait.await;
-        })
-    }
-
-    fn submitted_to(&self) -> u32 {
-        let live = self.facts.live.as_ref();
-        let id = live.and_then(|live| tiebeam_core::job::parse_job_id(&live.id));
-        id.map_or(self.engine.identity.node_id, |(node, _)| node)
-    }
-
-    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
-        let (engine, to) = (self.engine.clone(), to.to_vec());
-        Box::pin(async move { hand_over(&engine, &to).await })
-    }
-
-    fn collect_debug(
-        &self,
-        request: DebugRequest,
-    ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
-        let engine = self.engine.clone();
-        let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
-        Box::pin(
-            async move { crate::background::health::debug::collect(&engine, &job, request).await },
-        )
-    }
-
-    fn progress(&self, percent: u8, text: &str) {
-        let Some(LiveJob { id, .. }) = &self.facts.live else { return };
-        let state = self.engine.applied.state();
-        let Some(job) = state.live_job(id) else { return };
-        let (job, user) = (id.clone(), job.record.user.to_string());
-        self.engine.metrics.progress.note(ProgressUpdate {
-            job,
-            user,
-            percent,
-            text: text.to_owned(),
-        });
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tiebeam_core::admit::Kwargs;
 use tiebeam_core::job::parse_job_id;
 use tiebeam_core::lock::Lock;
+use tiebeam_core::member::NodeState;
 use tiebeam_core::proposal::{Acquire, Body, Expire, Intent, RecordedValue};
 use tiebeam_core::{Job, Path, State, Tree};
 use tiebeam_devices::cell::CheckFailureKind;
@@ -17,10 +18,12 @@ use tiebeam_devices::probe_protocol::{Survey, SurveyResult};
 use tiebeam_executor::command::{self, CommandAction, IntentOutcome, Presence};
 use tiebeam_executor::expiry;
 use tiebeam_executor::run::ProposalOutcome;
+use tiebeam_jobs::world::stub;
 use tiebeam_jobs::world::{
     CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
     SealedSecret,
 };
+use tiebeam_jobs::world::{Clock, Cluster, Devices, Secrets};
 use tiebeam_jobs::{CommandRequest, JobError, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -148,50 +151,116 @@ impl JobWorld {
     }
 }
 
-/// Methods that no job of this simulation calls.
-macro_rules! unasked {
-    ($($name:ident($($given:ty),*) -> $answer:ty;)*) => {
-        $(fn $name(&self $(, _: $given)*) -> $answer {
-            panic!("a job asks for {}", stringify!($name))
-        })*
-    };
+impl stub::StubWorld for JobWorld {
+    fn clock(&self) -> &dyn Clock {
+        self
+    }
+
+    fn secrets(&self) -> &dyn Secrets {
+        self
+    }
+
+    fn cluster(&self) -> &dyn Cluster {
+        self
+    }
+
+    fn devices(&self) -> &dyn Devices {
+        self
+    }
+
+    fn latest_state(&self) -> Arc<State> {
+        self.sim.site().state.clone()
+    }
+
+    fn own_job(&self) -> Option<Arc<Job>> {
+        self.sim.site().state.jobs.get(&self.job).cloned()
+    }
+
+    fn command(&self, request: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
+        Box::pin(self.clone().run_command(request))
+    }
+
+    fn run_child(&self, part: ChildJob) -> Later<Result<Arc<JobRecord>, JobError>> {
+        Box::pin(self.clone().run_part(part))
+    }
+
+    fn acquire(&self, lock: Lock) -> Later<Result<(), JobError>> {
+        Box::pin(self.clone().put(Body::Acquire(Acquire { job: self.job, lock })))
+    }
+
+    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+        command::unasked(&self.latest_state(), self.job, asked)
+    }
+
+    fn recorded(&self, key: &str) -> Option<Value> {
+        command::recorded(&self.latest_state(), self.job, key)
+    }
+
+    fn record(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
+        let (world, key) = (self.clone(), key.to_owned());
+        Box::pin(async move {
+            if world.recorded(&key).is_none() {
+                let recorded = RecordedValue { job: world.job, key: key.clone(), value };
+                world.clone().put(Body::Recorded(recorded)).await?;
+            }
+            Ok(world.recorded(&key).unwrap())
+        })
+    }
 }
 
-impl World for JobWorld {
+impl stub::StubClock for JobWorld {
+    fn now(&self) -> Time {
+        Time(0)
+    }
+
+    fn clock_us(&self) -> u64 {
+        self.sim.clock.now_us()
+    }
+
+    fn sleep(&self, milliseconds: u64) -> Later<()> {
+        let world = self.clone();
+        Box::pin(async move {
+            world.is_stopped_within(milliseconds * 1000).await;
+        })
+    }
+}
+
+impl stub::StubSecrets for JobWorld {
+    fn hash_password(&self, _: String) -> Later<Result<String, JobError>> {
+        Box::pin(async { Ok("$argon2id$of-a-test".to_owned()) })
+    }
+
+    fn seal(&self, _: &Path, _: &Value) -> Result<SealedSecret, JobError> {
+        Ok(SealedSecret { text: "sealed".to_owned(), digest: "sha256:00".to_owned() })
+    }
+}
+
+impl stub::StubCluster for JobWorld {
     fn master(&self) -> (u32, u64) {
         let site = self.sim.site();
         (site.master, site.state.term)
     }
-    fn now(&self) -> Time {
-        Time(0)
-    }
-    fn clock_us(&self) -> u64 {
-        self.sim.clock.now_us()
-    }
-    fn latest_state(&self) -> Arc<State> {
-        self.sim.site().state.clone()
-    }
-    fn own_job(&self) -> Option<Arc<Job>> {
-        self.sim.site().state.jobs.get(&self.job).cloned()
-    }
+
     fn node_facts(&self, _: u32) -> Value {
         Value::Null
     }
-    fn node_state(&self, node: u32) -> &'static str {
-        if self.sim.site().seems_online(node) { "online" } else { "offline" }
+
+    fn node_state(&self, node: u32) -> NodeState {
+        if self.sim.site().seems_online(node) { NodeState::Online } else { NodeState::Offline }
     }
+
     fn caught_up(&self, _: u32) -> bool {
         true
     }
-    fn command(&self, request: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
-        Box::pin(self.clone().run_command(request))
+
+    fn transfer_leadership(&self, _: &[u32]) -> Later<Result<(), JobError>> {
+        self.sim.site().count("handed over");
+        self.sim.site().elect();
+        Box::pin(async { Ok(()) })
     }
-    fn run_child(&self, part: ChildJob) -> Later<Result<Arc<JobRecord>, JobError>> {
-        Box::pin(self.clone().run_part(part))
-    }
-    fn acquire(&self, lock: Lock) -> Later<Result<(), JobError>> {
-        Box::pin(self.clone().put(Body::Acquire(Acquire { job: self.job, lock })))
-    }
+}
+
+impl stub::StubDevices for JobWorld {
     fn survey(&self, node: u32, survey: Survey) -> Later<SurveyResult> {
         let world = self.clone();
         Box::pin(async move {
@@ -205,61 +274,5 @@ impl World for JobWorld {
                 found
             }
         })
-    }
-    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        command::unasked(&self.latest_state(), self.job, asked)
-    }
-    fn recorded(&self, key: &str) -> Option<Value> {
-        command::recorded(&self.latest_state(), self.job, key)
-    }
-    fn record(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
-        let (world, key) = (self.clone(), key.to_owned());
-        Box::pin(async move {
-            if world.recorded(&key).is_none() {
-                let recorded = RecordedValue { job: world.job, key: key.clone(), value };
-                world.clone().put(Body::Recorded(recorded)).await?;
-            }
-            Ok(world.recorded(&key).unwrap())
-        })
-    }
-    fn sleep(&self, milliseconds: u64) -> Later<()> {
-        let world = self.clone();
-        Box::pin(async move {
-            world.is_stopped_within(milliseconds * 1000).await;
-        })
-    }
-    fn transfer_leadership(&self, _: &[u32]) -> Later<Result<(), JobError>> {
-        self.sim.site().count("handed over");
-        self.sim.site().elect();
-        Box::pin(async { Ok(()) })
-    }
-    fn hash_password(&self, _: String) -> Later<Result<String, JobError>> {
-        Box::pin(async { Ok("$argon2id$of-a-test".to_owned()) })
-    }
-    fn seal(&self, _: &Path, _: &Value) -> Result<SealedSecret, JobError> {
-        Ok(SealedSecret { text: "sealed".to_owned(), digest: "sha256:00".to_owned() })
-    }
-    fn progress(&self, _: u8, _: &str) {}
-    fn first_job_of(&self, _: &str) -> u64 {
-        0
-    }
-
-    unasked! {
-        clock_off_us() -> Option<i64>;
-        check_ready_hash(&str) -> Result<(), JobError>;
-        derive(&str, &str) -> DerivedSecret;
-        revision(u64) -> Result<Option<Arc<JobRecord>>, JobError>;
-        job(&str) -> Result<Option<Seen>, JobError>;
-        last_success(&Seen) -> Result<Option<Seen>, JobError>;
-        tree_at(u64) -> Result<Tree, JobError>;
-        node_booted(u32) -> Option<String>;
-        health() -> Value;
-        wait_published(u32, u64, u64) -> Later<bool>;
-        check_certificate(&CertificateInput) -> Result<CheckedCertificate, JobError>;
-        certificates() -> Value;
-        verify_history() -> Later<Result<Value, JobError>>;
-        ca_fingerprint() -> Result<String, JobError>;
-        submitted_to() -> u32;
-        collect_debug(DebugRequest) -> Later<Result<DebugArchive, JobError>>;
     }
 }

@@ -10,13 +10,16 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use tiebeam_core::declaration::Params;
+use tiebeam_core::member::NodeState;
 use tiebeam_core::proposal::Plan;
 use tiebeam_core::{Path, State, Tree, diff, job};
 use tiebeam_executor::command::{self, CommandAction, CommandRefusal, Presence};
+use tiebeam_jobs::world::stub;
 use tiebeam_jobs::world::{
     CertificateInput, CheckedCertificate, ChildJob, CommandRequest, DebugArchive, DebugRequest,
     DerivedSecret, SealedSecret, World,
 };
+use tiebeam_jobs::world::{Clock, Cluster, History, Secrets};
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -147,95 +150,21 @@ impl SimWorld {
     }
 }
 
-impl World for SimWorld {
-    fn master(&self) -> (u32, u64) {
-        self.master
+impl stub::StubWorld for SimWorld {
+    fn clock(&self) -> &dyn Clock {
+        self
     }
 
-    fn now(&self) -> Time {
-        self.now
+    fn secrets(&self) -> &dyn Secrets {
+        self
     }
 
-    fn clock_off_us(&self) -> Option<i64> {
-        None
+    fn history(&self) -> &dyn History {
+        self
     }
 
-    fn hash_password(&self, password: String) -> BoxFuture<Result<String, JobError>> {
-        let hash = format!("$argon2id$v=19$m=8,t=1,p=1$c2ltdWxhdGlvbg${}", digest(&password));
-        Box::pin(async move { Ok(hash) })
-    }
-
-    fn check_ready_hash(&self, _hash: &str) -> Result<(), JobError> {
-        Ok(())
-    }
-
-    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError> {
-        let plain = canonical::to_vec(value);
-        let salted = format!("{} {place} {}", self.nonce, canonical::hex(&plain));
-        Ok(SealedSecret { text: seal(&plain), digest: format!("sha256:{}", digest(&salted)) })
-    }
-
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
-        let hash = digest(&format!("{purpose} {subject} {}", self.nonce));
-        DerivedSecret { hash, nonce: self.nonce.clone() }
-    }
-
-    fn first_job_of(&self, _: &str) -> u64 {
-        0
-    }
-
-    fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
-        Ok(self.record_of(revision))
-    }
-
-    fn tree_at(&self, revision: u64) -> Result<Tree, JobError> {
-        let mut tree = self.state.config.clone();
-        for at in (revision + 1..=self.state.revision).rev() {
-            let missing = || JobError::Failed(format!("revision {at} is not kept"));
-            let record = self.record_of(at).ok_or_else(missing)?;
-            tree = diff::undo(&tree, &record.change, at)?;
-        }
-        Ok(tree)
-    }
-
-    fn node_facts(&self, _node: u32) -> Value {
-        json!({})
-    }
-
-    fn node_state(&self, _node: u32) -> &'static str {
-        "online"
-    }
-
-    fn node_booted(&self, _node: u32) -> Option<String> {
-        None
-    }
-
-    fn health(&self) -> Value {
-        json!({"ok": true})
-    }
-
-    fn wait_published(&self, _node: u32, _revision: u64, _timeout_s: u64) -> BoxFuture<bool> {
-        Box::pin(async { true })
-    }
-
-    fn check_certificate(&self, _: &CertificateInput) -> Result<CheckedCertificate, JobError> {
-        Err(JobError::failed("there are no certificates in the simulation"))
-    }
-
-    fn certificates(&self) -> Value {
-        json!({})
-    }
-
-    fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
-        Ok(None)
-    }
-
-    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
-        Ok(None)
-    }
-
-    fn verify_history(&self) -> BoxFuture<Result<Value, JobError>> {
-        Box::pin(async { Err(JobError::failed("the simulation verifies the history itself")) })
+    fn cluster(&self) -> &dyn Cluster {
+        self
     }
 
     fn command(&self, mut request: CommandRequest) -> BoxFuture<Result<CommandRecord, JobError>> {
@@ -268,29 +197,12 @@ impl World for SimWorld {
         }
     }
 
-    fn ca_fingerprint(&self) -> Result<String, JobError> {
-        Ok("0".repeat(64))
-    }
-
     fn latest_state(&self) -> Arc<State> {
         self.newest.clone()
     }
 
-    fn caught_up(&self, node: u32) -> bool {
-        self.caught_up.contains(&node)
-    }
-
-    /// The run stands still; the conductor runs it again from its start, later.
-    fn sleep(&self, _milliseconds: u64) -> BoxFuture<()> {
-        Box::pin(std::future::pending())
-    }
-
     fn submitted_to(&self) -> u32 {
         self.live.as_ref().map_or(self.master.0, |live| live.job.record.scheduling.master)
-    }
-
-    fn transfer_leadership(&self, _to: &[u32]) -> BoxFuture<Result<(), JobError>> {
-        Box::pin(async { Err(JobError::failed("leadership is handed over by faults only")) })
     }
 
     fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
@@ -300,18 +212,99 @@ impl World for SimWorld {
     fn recorded(&self, key: &str) -> Option<Value> {
         command::recorded(&self.newest, self.live.as_ref()?.job.sequence, key)
     }
+}
 
-    fn record(&self, _key: &str, _value: Value) -> BoxFuture<Result<Value, JobError>> {
-        Box::pin(async { Err(JobError::failed("no job of the simulation records anything")) })
+impl stub::StubClock for SimWorld {
+    fn now(&self) -> Time {
+        self.now
     }
 
-    fn run_child(&self, _part: ChildJob) -> BoxFuture<Result<Arc<JobRecord>, JobError>> {
-        Box::pin(async { Err(JobError::failed("the clients of the simulation ask for no parts")) })
+    /// The run stands still; the conductor runs it again from its start, later.
+    fn sleep(&self, _milliseconds: u64) -> BoxFuture<()> {
+        Box::pin(std::future::pending())
     }
 
-    fn collect_debug(&self, _request: DebugRequest) -> BoxFuture<Result<DebugArchive, JobError>> {
-        Box::pin(async { Err(JobError::failed("there is nothing to collect in the simulation")) })
+    fn clock_us(&self) -> u64 {
+        self.newest.clock_us
+    }
+}
+
+impl stub::StubSecrets for SimWorld {
+    fn hash_password(&self, password: String) -> BoxFuture<Result<String, JobError>> {
+        let hash = format!("$argon2id$v=19$m=8,t=1,p=1$c2ltdWxhdGlvbg${}", digest(&password));
+        Box::pin(async move { Ok(hash) })
     }
 
-    fn progress(&self, _percent: u8, _text: &str) {}
+    fn check_ready_hash(&self, _hash: &str) -> Result<(), JobError> {
+        Ok(())
+    }
+
+    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+        let plain = canonical::to_vec(value);
+        let salted = format!("{} {place} {}", self.nonce, canonical::hex(&plain));
+        Ok(SealedSecret { text: seal(&plain), digest: format!("sha256:{}", digest(&salted)) })
+    }
+
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
+        let hash = digest(&format!("{purpose} {subject} {}", self.nonce));
+        DerivedSecret { hash, nonce: self.nonce.clone() }
+    }
+
+    fn certificates(&self) -> Value {
+        json!({})
+    }
+
+    fn ca_fingerprint(&self) -> Result<String, JobError> {
+        Ok("0".repeat(64))
+    }
+}
+
+impl stub::StubHistory for SimWorld {
+    fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
+        Ok(self.record_of(revision))
+    }
+
+    fn tree_at(&self, revision: u64) -> Result<Tree, JobError> {
+        let mut tree = self.state.config.clone();
+        for at in (revision + 1..=self.state.revision).rev() {
+            let missing = || JobError::Failed(format!("revision {at} is not kept"));
+            let record = self.record_of(at).ok_or_else(missing)?;
+            tree = diff::undo(&tree, &record.change, at)?;
+        }
+        Ok(tree)
+    }
+
+    fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
+        Ok(None)
+    }
+
+    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
+        Ok(None)
+    }
+}
+
+impl stub::StubCluster for SimWorld {
+    fn master(&self) -> (u32, u64) {
+        self.master
+    }
+
+    fn node_facts(&self, _node: u32) -> Value {
+        json!({})
+    }
+
+    fn node_state(&self, _node: u32) -> NodeState {
+        NodeState::Online
+    }
+
+    fn health(&self) -> Value {
+        json!({"ok": true})
+    }
+
+    fn wait_published(&self, _node: u32, _revision: u64, _timeout_s: u64) -> BoxFuture<bool> {
+        Box::pin(async { true })
+    }
+
+    fn caught_up(&self, node: u32) -> bool {
+        self.caught_up.contains(&node)
+    }
 }

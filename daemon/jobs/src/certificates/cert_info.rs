@@ -18,5 +18,5 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn cert_info(run: Run) -> Result<Value, JobError> {
-    Ok(run.world().certificates())
+    Ok(run.secrets().certificates())
 }

@@ -71,7 +71,7 @@ async fn cert_update(run: Run) -> Result<Value, JobError> {
         verify: run.params().get("verify_cert").and_then(Value::as_bool),
         force: run.flag("force", false),
     };
-    let checked = run.world().check_certificate(&offer)?;
+    let checked = run.secrets().check_certificate(&offer)?;
     checked.warnings.into_iter().for_each(|warning| run.warn(warning));
     run.set(&path(&["ssl", "certificate"]), json!(checked.chain))?;
     let authority = path(&["ssl", "authority"]);

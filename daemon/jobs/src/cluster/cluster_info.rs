@@ -4,6 +4,7 @@ use super::quorum;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::declaration::Declaration;
+use tiebeam_core::member::NodeState;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -24,18 +25,21 @@ pub(crate) static JOB: Job = Job {
 
 async fn cluster_info(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let (master, term) = run.world().master();
+    let (master, term) = run.cluster().master();
     let mut members = Map::new();
     let mut versions = Map::new();
     let mut problems = Map::new();
     for (node, member) in &state.members {
         let role = if member.voter { "voter" } else { "learner" };
         members.insert(node.to_string(), json!(role));
-        let told = run.world().node_facts(*node)["problems"].clone();
-        if *node != master && told.get(0).is_some() && run.world().node_state(*node) == "online" {
+        let told = run.cluster().node_facts(*node)["problems"].clone();
+        if *node != master
+            && told.get(0).is_some()
+            && run.cluster().node_state(*node) == NodeState::Online
+        {
             problems.insert(node.to_string(), told);
         }
-        if let Some(version) = run.world().node_facts(*node).get("version") {
+        if let Some(version) = run.cluster().node_facts(*node).get("version") {
             versions.insert(node.to_string(), version.clone());
         }
     }
@@ -50,7 +54,7 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
         "term": term,
         "revision": state.revision,
         "members": members,
-        "health": run.world().health(),
+        "health": run.cluster().health(),
         "node_problems": problems,
         "versions": versions,
         "even_voters": voters.is_multiple_of(2),

@@ -32,7 +32,7 @@ pub(crate) static JOB: Job = Job {
 async fn master_change(run: Run) -> Result<Value, JobError> {
     // The job runs again from its start on whoever is the master then: this tells whether that
     // one was wanted.
-    let (master, _) = run.world().master();
+    let (master, _) = run.cluster().master();
     let was = run.world().submitted_to();
     let wanted = candidates(&run)?;
     let done = match wanted.as_slice() {
@@ -42,7 +42,7 @@ async fn master_change(run: Run) -> Result<Value, JobError> {
     if done {
         return Ok(json!({"master": master, "was": was}));
     }
-    run.world().transfer_leadership(&wanted).await?;
+    run.cluster().transfer_leadership(&wanted).await?;
     Err(JobError::failed("the job goes on on the new master"))
 }
 

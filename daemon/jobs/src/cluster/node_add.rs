@@ -108,7 +108,7 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
             "role": role,
             "labels": {},
             "affinity": 1,
-            "added": run.world().now(),
+            "added": run.clock().now(),
         }),
     )?;
     let (id, key_hash) = (token_id.to_owned(), key_hash.to_owned());

@@ -27,14 +27,14 @@ async fn node_info(run: Run) -> Result<Value, JobError> {
     let members = select::members(&run);
     let mut told: Vec<(u32, Value)> = Vec::new();
     for node in select::find_nodes(&run, "nid")? {
-        let mut entry = match run.world().node_facts(node) {
+        let mut entry = match run.cluster().node_facts(node) {
             Value::Object(facts) => facts,
             _ => Map::new(),
         };
         entry.extend(members.get(&node).and_then(Value::as_object).cloned().unwrap_or_default());
         entry.insert("state".to_owned(), json!(state_of(&run, node)));
-        entry.insert("booted".to_owned(), json!(run.world().node_booted(node)));
-        entry.insert("master".to_owned(), json!(run.world().master().0 == node));
+        entry.insert("booted".to_owned(), json!(run.cluster().node_booted(node)));
+        entry.insert("master".to_owned(), json!(run.master() == node));
         told.push((node, Value::Object(entry)));
     }
     match told.as_mut_slice() {

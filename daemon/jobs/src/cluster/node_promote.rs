@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param};
 use tiebeam_core::member::MemberChange;
+use tiebeam_core::member::NodeState;
 
 /// Milliseconds between two looks at how far the node is.
 const POLL_EVERY_MS: u64 = 200;
@@ -53,9 +54,9 @@ async fn node_promote(run: Run) -> Result<Value, JobError> {
 async fn wait_until_caught_up(run: &Run, node: u32) -> Result<(), JobError> {
     quorum::await_contact(run, &[node]).await;
     for _ in 0..POLLS_MAX {
-        match run.world().node_state(node) {
-            "online" if run.world().caught_up(node) => return Ok(()),
-            "online" | "joining" => run.world().sleep(POLL_EVERY_MS).await,
+        match run.cluster().node_state(node) {
+            NodeState::Online if run.cluster().caught_up(node) => return Ok(()),
+            NodeState::Online | NodeState::Joining => run.clock().sleep(POLL_EVERY_MS).await,
             _ => return Err(JobError::Failed(format!("node {node} is offline"))),
         }
     }

@@ -14,6 +14,7 @@ use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::member::MemberChange;
+use tiebeam_core::member::NodeState;
 use tiebeam_proto::Outcome;
 
 /// The key under which the nodes are recorded, in the order in which they go.
@@ -119,10 +120,10 @@ async fn decide(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
 /// once, to a node that stays.
 fn in_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
     let state = run.state();
-    let (master, _) = run.world().master();
+    let (master, _) = run.cluster().master();
     nodes.sort_by_key(|node| {
         let votes = state.members.get(node).is_some_and(|member| member.voter);
-        (*node == master, votes, run.world().node_state(*node) == "online", *node)
+        (*node == master, votes, run.cluster().node_state(*node) == NodeState::Online, *node)
     });
     nodes
 }

@@ -9,6 +9,7 @@ use crate::{Job, JobError, Run, select};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
+use tiebeam_core::member::NodeState;
 use tiebeam_proto::Outcome;
 
 const POLL_MS: u64 = 200;
@@ -66,10 +67,10 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
 /// The nodes in their order, each with its present run.
 async fn runs(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
     let (mut nodes, mut runs) = (select::find_nodes(run, "nodes")?, Vec::new());
-    nodes.sort_by_key(|node| *node == run.world().master().0);
+    nodes.sort_by_key(|node| *node == run.master());
     for node in nodes {
         let declined = |why: &str| Err(JobError::Declined(format!("node {node} {why}")));
-        match run.world().daemon_instance(node, String::new()).await {
+        match run.cluster().daemon_instance(node, String::new()).await {
             None => return declined("does not answer"),
             Some(DaemonInstance { is_supervised: false, .. }) => {
                 return declined("is not run by systemd; nothing would start it");
@@ -82,39 +83,45 @@ async fn runs(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
 
 /// Waits a moment for the other voters. One or two voters cannot restart without a pause.
 async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
-    let (world, since_us) = (run.world(), run.world().clock_us());
+    let (world, since_us) = (run.world(), run.clock().clock_us());
     for _ in 0..HEAR_POLLS {
         let voters = Vec::from_iter(world.latest_state().voters().map(|(voter, _)| voter));
         let stays = |other: &&u32| {
             **other != node
-                && world.node_state(**other) == "online"
-                && world.caught_up(**other)
-                && world.seen_since(**other, since_us)
+                && world.cluster().node_state(**other) == NodeState::Online
+                && world.cluster().caught_up(**other)
+                && world.cluster().seen_since(**other, since_us)
         };
         if voters.len() < 3 || voters.iter().filter(stays).count() > voters.len() / 2 {
             return Ok(());
         }
-        world.sleep(POLL_MS).await;
+        world.clock().sleep(POLL_MS).await;
     }
     Err(JobError::Declined("the other voters that answer are no majority".to_owned()))
 }
 
 /// The version that runs afterwards. A master that stops hands its place over by itself.
 async fn restart(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
-    let (world, term) = (run.world(), run.world().master().1);
-    let began_us = run.memoize(&format!("began {node}"), async { Ok(world.clock_us()) }).await?;
+    let (world, term) = (run.world(), run.term());
+    let began_us =
+        run.memoize(&format!("began {node}"), async { Ok(world.clock().clock_us()) }).await?;
     let timeout_s = run.int("timeout_s").map_or(300, i64::unsigned_abs);
-    while world.master().1 == term && world.clock_us() < began_us + timeout_s * 1_000_000 {
-        run.stop_reason().map_or(Ok(()), Err)?;
-        match world.daemon_instance(node, String::new()).await.filter(|life| life.is_ready) {
+    while run.term() == term && world.clock().clock_us() < began_us + timeout_s * 1_000_000 {
+        run.ensure_not_stopped()?;
+        match world
+            .cluster()
+            .daemon_instance(node, String::new())
+            .await
+            .filter(|life| life.is_ready)
+        {
             Some(life) if life.run != old => return Ok(life.version),
             Some(life) => {
                 check_majority(run, node).await?;
-                world.daemon_instance(node, life.run).await;
+                world.cluster().daemon_instance(node, life.run).await;
             }
             None => {}
         }
-        world.sleep(POLL_MS).await;
+        world.clock().sleep(POLL_MS).await;
     }
     Err(JobError::Failed(format!("it is not ready after {timeout_s} s; see its journal")))
 }

@@ -4,6 +4,7 @@ use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::declaration::Declaration;
+use tiebeam_core::member::NodeState;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -24,7 +25,7 @@ async fn node_state(run: Run) -> Result<Value, JobError> {
     let mut booted = Map::new();
     for node in select::members(&run).into_keys() {
         states.insert(node.to_string(), json!(state_of(&run, node)));
-        if let Some(time) = run.world().node_booted(node) {
+        if let Some(time) = run.cluster().node_booted(node) {
             booted.insert(node.to_string(), json!(time));
         }
     }
@@ -34,8 +35,8 @@ async fn node_state(run: Run) -> Result<Value, JobError> {
 
 /// A node's state in one word.
 pub(crate) fn state_of(run: &Run, node: u32) -> &'static str {
-    match run.world().node_state(node) {
-        "online" if select::is_suspended(run, node) => "suspended",
-        other => other,
+    match run.cluster().node_state(node) {
+        NodeState::Online if select::is_suspended(run, node) => "suspended",
+        other => other.as_str(),
     }
 }

@@ -73,7 +73,7 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
         let text = format!("{TOKENS_MAX} tokens are good already; wait until some expire");
         return Err(JobError::Failed(text));
     }
-    let fingerprint = run.world().ca_fingerprint()?;
+    let fingerprint = run.secrets().ca_fingerprint()?;
     let fingerprint = fingerprint.get(..FINGERPRINT_DIGITS).unwrap_or(&fingerprint);
     let id = token_id(&run);
     let form = format!("tbj1.{id}.{{}}.{fingerprint}");
@@ -90,7 +90,7 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
     };
     run.write(Write::JoinToken { id: id.clone(), token });
     let lasts_us = i64::try_from(ttl_s).unwrap_or_default().saturating_mul(1_000_000);
-    let expires = Time(run.world().now().0.saturating_add(lasts_us));
+    let expires = Time(run.clock().now().0.saturating_add(lasts_us));
     let withheld = json!({"secret": "withheld"});
     Ok(json!({"id": id, "token": withheld, "join": withheld, "expires": expires}))
 }
@@ -98,14 +98,14 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
 /// An id that follows from the job's nonce: the same when the job is planned again, and new for
 /// the next one.
 fn token_id(run: &Run) -> String {
-    let hash = run.world().derive("join id", "").hash;
+    let hash = run.secrets().derive("join id", "").hash;
     hash.get(..ID_DIGITS).unwrap_or(&hash).to_owned()
 }
 
 /// The line for the new machine. The token goes in by standard input: what stands among a
 /// program's arguments, everyone on the machine can read.
 fn join_line(run: &Run, node: Option<u32>, token: &str) -> String {
-    let (master, _) = run.world().master();
+    let (master, _) = run.cluster().master();
     let at = path(&["nodes", &master.to_string(), "address"]);
     let address = run.state().config.value(&at);
     let address = address.as_ref().and_then(Value::as_str).unwrap_or("MASTER:PORT");

@@ -7,6 +7,7 @@ use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, ExecutionMode};
+use tiebeam_core::member::NodeState;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -28,5 +29,5 @@ pub(crate) static JOB: Job = Job {
 
 async fn node_wait_offline(run: Run) -> Result<Value, JobError> {
     quorum::await_contact(&run, &select::find_nodes(&run, "nids")?).await;
-    wait(&run, "offline", |run, node| run.world().node_state(node) == "offline").await
+    wait(&run, "offline", |run, node| run.cluster().node_state(node) == NodeState::Offline).await
 }

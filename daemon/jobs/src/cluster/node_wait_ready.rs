@@ -6,6 +6,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType};
+use tiebeam_core::member::NodeState;
 use tiebeam_proto::Outcome;
 
 /// Milliseconds between two looks.
@@ -50,8 +51,8 @@ fn is_ready(run: &Run, node: u32) -> bool {
     let state = run.world().latest_state();
     let votes = state.members.get(&node).is_some_and(|member| member.voter);
     let role = state.config.value(&State::node_path(node).child("role"));
-    run.world().node_state(node) == "online"
-        && run.world().caught_up(node)
+    run.cluster().node_state(node) == NodeState::Online
+        && run.cluster().caught_up(node)
         && (votes || role != Some(json!("voter")))
 }
 
@@ -68,7 +69,7 @@ pub(crate) async fn wait(
         if nodes.iter().all(|node| is_so(run, *node)) {
             break;
         }
-        run.world().sleep(POLL_EVERY_MS).await;
+        run.clock().sleep(POLL_EVERY_MS).await;
     }
     let (done, pending): (Vec<u32>, Vec<u32>) = nodes.iter().partition(|node| is_so(run, **node));
     let output = json!({word: done, "pending": pending});

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::declaration::{Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
+use tiebeam_core::member::NodeState;
 use tiebeam_core::path::path;
 use tiebeam_core::state::Member;
 use tiebeam_proto::RpcError;
@@ -85,12 +86,13 @@ pub(crate) async fn check_quorum_without(run: &Run, node: u32) -> Result<(), Job
 /// Refuses if of these voters no majority answers. A master that has just begun has not heard
 /// everybody yet, so it looks again for a moment.
 pub(crate) async fn check_majority(run: &Run, left: &[u32]) -> Result<(), JobError> {
-    let answer = || left.iter().filter(|id| run.world().node_state(**id) == "online").count();
+    let answer =
+        || left.iter().filter(|id| run.cluster().node_state(**id) == NodeState::Online).count();
     for _ in 0..POLLS_MAX {
         if answer() > left.len() / 2 {
             return Ok(());
         }
-        run.world().sleep(POLL_EVERY_MS).await;
+        run.clock().sleep(POLL_EVERY_MS).await;
     }
     let online = answer();
     Err(JobError::Declined(format!(
@@ -102,12 +104,13 @@ pub(crate) async fn check_majority(run: &Run, left: &[u32]) -> Result<(), JobErr
 /// Looks again for a moment if none of these nodes answers: a master that has just begun has not
 /// heard them yet.
 pub(crate) async fn await_contact(run: &Run, nodes: &[u32]) {
-    let is_silent = || nodes.iter().all(|node| run.world().node_state(*node) == "offline");
+    let is_silent =
+        || nodes.iter().all(|node| run.cluster().node_state(*node) == NodeState::Offline);
     for _ in 0..POLLS_MAX {
         if !is_silent() {
             return;
         }
-        run.world().sleep(POLL_EVERY_MS).await;
+        run.clock().sleep(POLL_EVERY_MS).await;
     }
 }
 
@@ -122,11 +125,11 @@ pub(crate) fn check_not_last(run: &Run, node: u32) -> Result<(), JobError> {
 /// Leaves the master's place, if it is this node's: the job goes on on the new master, and what
 /// this run comes to is lost.
 pub(crate) async fn leave_to_another(run: &Run, node: u32) -> Result<(), JobError> {
-    if run.world().master().0 != node {
+    if run.master() != node {
         return Ok(());
     }
     run.world().progress(10, "another voter becomes the master first");
-    run.world().transfer_leadership(&[]).await?;
+    run.cluster().transfer_leadership(&[]).await?;
     Err(JobError::failed("the job goes on on the new master"))
 }
 

@@ -63,7 +63,7 @@ fn walk(node: &Node, at: &Path, out: &mut Vec<(Path, u64)>) {
 }
 
 fn who(run: &Run, revision: u64) -> Result<Value, JobError> {
-    Ok(match run.world().revision(revision)? {
+    Ok(match run.history().revision(revision)? {
         Some(record) => json!({
             "revision": revision,
             "job": record.job,

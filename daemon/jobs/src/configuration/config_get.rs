@@ -41,7 +41,7 @@ pub(crate) fn tree_at(run: &Run, revision: Option<u64>) -> Result<Tree, JobError
             let text = format!("there is no revision {wanted} yet; the newest is {newest}");
             Err(JobError::Failed(text))
         }
-        Some(wanted) if wanted != newest => run.world().tree_at(wanted),
+        Some(wanted) if wanted != newest => run.history().tree_at(wanted),
         _ => Ok(run.state().config.clone()),
     }
 }

@@ -40,7 +40,7 @@ pub(crate) static JOB: Job = Job {
 async fn config_undo(run: Run) -> Result<Value, JobError> {
     let revision = run.int("revision").and_then(|n| u64::try_from(n).ok()).unwrap_or_default();
     let after = values_at(&run, Some(revision))?;
-    let Some(record) = run.world().revision(revision)? else {
+    let Some(record) = run.history().revision(revision)? else {
         let text = format!("no job made revision {revision}, so nothing can be taken back");
         return Err(JobError::Failed(text));
     };
@@ -77,7 +77,7 @@ fn places(changes: &[Change]) -> Vec<Path> {
         }
     };
     let wanted: BTreeSet<Path> = changed.map(whole).collect();
-    let order = |at: &Path| section::restorable().position(|(section, _)| *section == at.section());
+    let order = |at: &Path| section::restorable().position(|(section, _)| section == at.section());
     let inner = |at: &Path| wanted.iter().any(|other| other != at && other.covers(at));
     let mut places: Vec<Path> = wanted.iter().filter(|at| !inner(at)).cloned().collect();
     places.sort_by_key(order);

@@ -28,7 +28,8 @@ fn remove(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> 
     let name = params::text(params, "name");
     find(&registry.credentials, ("name", "credential"), name)?;
     registry.credentials.remove(name);
-    edit::check_unused(registry).and(Ok(Edited::of([name])))
+    edit::check_unused(registry)?;
+    Ok(Edited::of([name]))
 }
 
 async fn credential_remove(run: Run) -> Result<Value, JobError> {

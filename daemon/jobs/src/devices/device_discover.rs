@@ -107,14 +107,17 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
     // If the registry changes meanwhile, the function runs again, and sends no password again.
     let mut output = run.memoize("found", sweep(run.clone())).await?;
     run.acquire(Lock::write("devices")).await?;
-    register::add(&run, &mut output).and(Ok(output))
+    register::add(&run, &mut output)?;
+    Ok(output)
 }
 
 async fn sweep(run: Run) -> Result<Value, JobError> {
     let registry = Registry::of(&run.state().config);
     let devices = registered(&run, &registry).await?;
-    let (addresses, credentials) = (addresses(run.params())?, run.texts("credentials"));
-    let (count, logins) = (addresses.len(), registry.logins(&credentials));
+    let addresses = addresses(run.params())?;
+    let credentials = run.texts("credentials");
+    let count = addresses.len();
+    let logins = registry.logins(&credentials);
     let question = SurveyKind::Discover(credentials);
     let base = Survey { question, logins, timeout_s: ONE_S, ..Survey::default() };
     let at_once = run.int("at_once").and_then(|number| number.try_into().ok()).unwrap_or(20);
@@ -126,7 +129,8 @@ async fn sweep(run: Run) -> Result<Value, JobError> {
         let percent = u8::try_from(100 * findings.len() / count).unwrap_or(100);
         run.world().progress(percent, &format!("{} of {count} addresses", findings.len()));
     }
-    let (mut tally, mut rows) = (ResultSummary::default(), Vec::new());
+    let mut tally = ResultSummary::default();
+    let mut rows = Vec::new();
     for (address, finding) in &findings {
         if !tally.note_misses(address, finding.misses()) {
             tally.note("found", address);
@@ -143,7 +147,8 @@ async fn sweep(run: Run) -> Result<Value, JobError> {
 async fn registered(run: &Run, registry: &Registry) -> Result<Vec<Device>, JobError> {
     let mut devices = params::devices(registry, &Params::new())?;
     let bmc_as_host = |Device { entry, target }: &Device| {
-        let (name, address) = (target.name.clone(), target.bmc.as_ref()?.address.clone());
+        let name = target.name.clone();
+        let address = target.bmc.as_ref()?.address.clone();
         Some(Device {
             entry: entry.clone(),
             target: ProbeTarget { name, address, ..ProbeTarget::default() },

@@ -38,8 +38,8 @@ pub(crate) static JOB: Job = Job {
 async fn device_hold(run: Run) -> Result<Value, JobError> {
     run.revision_at(&path(&["devices"]));
     let why = params::text(run.params(), "why").trim().to_owned();
-    let (hold, mut tally) =
-        (Hold { by: run.caller().to_owned(), why, ..Hold::default() }, ResultSummary::default());
+    let hold = Hold { by: run.caller().to_owned(), why, ..Hold::default() };
+    let mut tally = ResultSummary::default();
     for Device { target, .. } in params::devices(&Registry::of(&run.state().config), run.params())?
     {
         let held = Hold::on(&run.state().config, &target.name);

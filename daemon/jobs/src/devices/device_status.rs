@@ -101,7 +101,8 @@ fn with_reason(
 }
 
 async fn device_status(run: Run) -> Result<Value, JobError> {
-    let (registry, params) = (rights::visible(&run.state(), run.principal()), run.params());
+    let registry = rights::visible(&run.state(), run.principal());
+    let params = run.params();
     let mut query = query(&registry, params)?;
     if query.is_overview() {
         query.unlisted = advice::checks(&registry.rules());

@@ -55,7 +55,8 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
     let checks = |_: &Device| vec![Check::Bmc];
     let findings = survey::devices(&run, &registry, &devices, &base, &checks).await;
     run.revision_at(&path(&["profiles"]));
-    let (mut tally, mut has_worked) = (ResultSummary::default(), findings.is_empty());
+    let mut tally = ResultSummary::default();
+    let mut has_worked = findings.is_empty();
     for (name, finding) in &findings {
         let is_new = store(&run, &registry, name, finding)?;
         has_worked |= is_new;
@@ -95,5 +96,6 @@ fn store(
     }
     let at = path(&["devices", name]);
     run.revision_at(&at);
-    run.set(&at, entry).and(Ok(true))
+    run.set(&at, entry)?;
+    Ok(true)
 }

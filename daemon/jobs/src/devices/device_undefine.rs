@@ -28,8 +28,10 @@ async fn device_undefine(run: Run) -> Result<Value, JobError> {
 }
 
 fn undefine(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let (name, entries) = (params::text(params, "name"), edit::entries(registry, section(params)?));
+    let name = params::text(params, "name");
+    let entries = edit::entries(registry, section(params)?);
     find(entries, ("name", params::text(params, "what")), name)?;
     entries.remove(name);
-    edit::check_unused(registry).and(Ok(Edited::of([name])))
+    edit::check_unused(registry)?;
+    Ok(Edited::of([name]))
 }

@@ -126,14 +126,21 @@ pub(crate) fn plan(run: &Run, edit: Edit) -> Result<(Registry, Edited), JobError
 pub(crate) async fn run(run: Run, section: &str, edit: Edit) -> Result<Value, JobError> {
     let (mut registry, Edited { names, warnings, .. }) = plan(&run, edit)?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
-    let (before, mut tally) = (run.state(), ResultSummary::default());
+    let before = run.state();
+    let mut tally = ResultSummary::default();
     for name in &names {
         let at = path(&[section, name]);
         let result = match (before.config.value(&at), entries(&mut registry, section).remove(name))
         {
             (old, new) if old == new => "kept",
-            (old, Some(new)) => run.set(&at, new).and(Ok(old.map_or("added", |_| "changed")))?,
-            (_, None) => run.remove(&at).and(Ok("removed"))?,
+            (old, Some(new)) => {
+                run.set(&at, new)?;
+                if old.is_some() { "changed" } else { "added" }
+            }
+            (_, None) => {
+                run.remove(&at)?;
+                "removed"
+            }
         };
         tally.note(result, name);
     }

@@ -77,7 +77,8 @@ fn read(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit,
     if permit.may.is_empty() || !permit.may.iter().all(is_known) {
         return Err(RpcError::invalid("may", format!("give some of {MAY}")));
     }
-    params::devices(&registry, params).and(Ok(permit))
+    params::devices(&registry, params)?;
+    Ok(permit)
 }
 
 /// The bytes that the lists of a permit take in State.
@@ -86,7 +87,8 @@ fn weight(permit: &Permit) -> usize {
 }
 
 async fn permit_issue(run: Run) -> Result<Value, JobError> {
-    let (state, caller) = (run.state(), run.principal());
+    let state = run.state();
+    let caller = run.principal();
     let valid = || state.permits.issued.values().filter(|one| one.is_valid(caller.now));
     if valid().count() >= PERMITS_MAX {
         return Err(JobError::Declined(format!("there are {PERMITS_MAX} permits; revoke some")));
@@ -99,7 +101,7 @@ async fn permit_issue(run: Run) -> Result<Value, JobError> {
         )));
     }
     permit.until =
-        permit.expires_us.map(|us| Time(run.world().now().0.saturating_add_unsigned(us)));
+        permit.expires_us.map(|us| Time(run.clock().now().0.saturating_add_unsigned(us)));
     let id = state.permits.last + 1;
     let output = shown((&id, &permit));
     run.write(Write::Permit { id, permit: Box::new(permit) });

@@ -33,7 +33,8 @@ pub(super) fn shown(
 }
 
 async fn permit_list(run: Run) -> Result<Value, JobError> {
-    let (state, Principal { user, now }) = (run.state(), run.principal());
+    let state = run.state();
+    let Principal { user, now } = run.principal();
     if !state.is_issuer(user) {
         return Ok(state.permits_of(user, now).map(shown).collect());
     }

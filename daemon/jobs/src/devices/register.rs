@@ -14,7 +14,8 @@ use tiebeam_devices::select::Selector;
 pub(super) fn add(run: &Run, output: &mut Value) -> Result<(), JobError> {
     run.revision_at(&path(&["devices"]));
     let mut registry = Registry::of(&run.state().config);
-    let (rows, mut added) = (output["systems"].as_array().cloned().unwrap_or_default(), Vec::new());
+    let rows = output["systems"].as_array().cloned().unwrap_or_default();
+    let mut added = Vec::new();
     let stored = registry.devices.clone();
     let taken = Selector::new(&stored);
     for (at, row) in rows.iter().enumerate().filter(|(_, row)| row["device"].is_null()) {

@@ -4,6 +4,7 @@ use crate::{Run, select};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::collections::BTreeMap;
+use tiebeam_core::member::NodeState;
 use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::entry::Device;
@@ -16,13 +17,13 @@ const TARGETS_MAX: usize = 1000;
 
 /// The members among `via` that answer, the master first. Without `via` that is the master alone.
 pub(crate) fn members(run: &Run, via: &[String]) -> Result<Vec<u32>, CheckFailure> {
-    let (master, _) = run.world().master();
+    let (master, _) = run.cluster().master();
     if via.is_empty() {
         return Ok(vec![master]);
     }
     let named = select::resolve(run, "via", &json!(via));
     let mut nodes = named.map_err(|error| CheckFailureKind::Failed.because(error.to_string()))?;
-    nodes.retain(|node| run.world().node_state(*node) == "online");
+    nodes.retain(|node| run.cluster().node_state(*node) == NodeState::Online);
     nodes.sort_by_key(|node| *node != master);
     Ok(nodes)
 }
@@ -45,7 +46,7 @@ pub(crate) async fn query_any(
 ) -> Result<(u32, BTreeMap<String, DeviceReport>), CheckFailure> {
     let mut first_failure = None;
     for node in members(run, via)? {
-        match run.world().survey(node, survey.clone()).await {
+        match run.devices().survey(node, survey.clone()).await {
             Err(miss) if miss.fault == CheckFailureKind::Failed => {
                 first_failure.get_or_insert(miss);
             }

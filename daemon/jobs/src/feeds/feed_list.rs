@@ -30,7 +30,7 @@ async fn feed_list(run: Run) -> Result<Value, JobError> {
             "what": state.config.value(&path(&[SECTION, &name, "what"])),
             "cursor": state.cursor_of(&name),
             "behind": state.chain.index.saturating_sub(state.cursor_of(&name)),
-            "error": run.world().last_retry_error("feed", &name),
+            "error": run.cluster().last_retry_error("feed", &name),
         })
     });
     Ok(rows.collect())

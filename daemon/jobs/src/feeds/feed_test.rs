@@ -18,7 +18,7 @@ pub(crate) static JOB: Job = Job {
     },
     run: |run| {
         Box::pin(async move {
-            run.world()
+            run.cluster()
                 .test_feed(entry::name(run.params()).to_owned())
                 .await
                 .map_err(JobError::Failed)

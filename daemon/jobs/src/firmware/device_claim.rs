@@ -41,12 +41,14 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
         run.set(&State::node_path(node).child("suspended"), json!(true))?;
         hold.undo.insert(Undo::Node);
     }
-    claim(&run, &device.target.name, hold).and(Ok(Value::Null))
+    claim(&run, &device.target.name, hold)?;
+    Ok(Value::Null)
 }
 
 /// Whatever an earlier hold still owes is owed by the new one.
 fn claim(run: &Run, name: &str, mut hold: Hold) -> Result<(), JobError> {
-    let (at, state) = (path(&["devices", name]), run.state());
+    let at = path(&["devices", name]);
+    let state = run.state();
     decline_if((!run.has(&at)).then(|| format!("{name} is not registered any more")))?;
     decline_if(preconditions::of_hold(&state, name, run.caller()))?;
     if let Some(earlier) = Hold::on(&state.config, name) {

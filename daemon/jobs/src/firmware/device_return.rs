@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::lock::Lock;
+use tiebeam_core::member::NodeState;
 use tiebeam_core::path::path;
 use tiebeam_devices::act::{DeviceRequest, Power};
 use tiebeam_devices::firmware::inventory::Depth;
@@ -99,7 +100,8 @@ async fn until_rested(
         }
         wait.pause(0, &tell(&why)).await?;
     }
-    let (wait, was) = (PollTimer::new(machine), hold.was.as_deref());
+    let wait = PollTimer::new(machine);
+    let was = hold.was.as_deref();
     loop {
         let why = match inventory::one(machine, Depth::Watch(None)).await? {
             seen if machine.call.is_forced => {
@@ -146,7 +148,8 @@ async fn until_rested(
 
 /// Whether the machine is a member whose daemon does not answer.
 fn is_missed(machine: &DeviceHandle<'_>) -> bool {
-    members::at_stake(machine).is_some_and(|node| machine.run.world().node_state(node) != "online")
+    members::at_stake(machine)
+        .is_some_and(|node| machine.run.cluster().node_state(node) != NodeState::Online)
 }
 
 /// False if the step is left to whoever has taken the machine out since.
@@ -155,15 +158,18 @@ async fn undo(machine: &DeviceHandle<'_>, step: Undo) -> Result<bool, JobError> 
         (Undo::Vcenter, entry) if entry.host.is_some() => {
             machine.memoize("connected", until_host(machine, false)).await?;
             maintenance::ask_vcenter(machine, "exit", false).await?;
-            machine.memoize("exited", until_host(machine, true)).await.and(Ok(true))
+            machine.memoize("exited", until_host(machine, true)).await?;
+            Ok(true)
         }
         (Undo::Scheduler, entry) if entry.scheduler.is_some() => drain::undrain(machine).await,
         (Undo::Node, entry) if entry.node.is_some() => {
             let marks = entry.node.map(|node| State::node_path(node).child("suspended"));
-            marks
-                .filter(|at| machine.run.state().config.get(at).is_some())
-                .map_or(Ok(()), |at| machine.run.remove(&at))
-                .and(Ok(true))
+            if let Some(at) = marks
+                && machine.run.state().config.get(&at).is_some()
+            {
+                machine.run.remove(&at)?;
+            }
+            Ok(true)
         }
         _ => Err(JobError::Failed(format!("its entry no longer says how to undo {}", json!(step)))),
     }

@@ -2,8 +2,9 @@
 
 use super::maintenance;
 use super::options::{self, CALL, DEVICE, LIMIT_S, WEEK_S};
-use super::plan_rows::{self, PlanRow};
+use super::plan_rows::PlanRow;
 use crate::devices::act::device_handle::DeviceHandle;
+use crate::firmware::row_result::RowResult;
 use crate::world::{ChildJob, ChildOptions};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
@@ -43,8 +44,8 @@ pub(crate) static JOB: Job = Job {
 
 /// How one target ended. This is recorded: the history may drop the part's own record.
 #[derive(Default, Serialize, Deserialize)]
-struct End {
-    result: String,
+struct TargetResult {
+    result: RowResult,
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,29 +55,30 @@ struct End {
     permit: Option<u64>,
 }
 
-impl End {
-    fn of(record: &JobRecord) -> End {
-        let own = record.result.result_output.as_ref().and_then(|output| output["result"].as_str());
+impl TargetResult {
+    fn of(record: &JobRecord) -> TargetResult {
+        let own =
+            record.result.result_output.as_ref().and_then(|output| RowResult::of_output(output));
         let result = own.unwrap_or(match record.outcome {
-            None => "running",
-            Some(Outcome::Indeterminate) => "unknown",
-            Some(_) => "declined",
+            None => RowResult::Running,
+            Some(Outcome::Indeterminate) => RowResult::Unknown,
+            Some(_) => RowResult::Declined,
         });
 
-        End {
-            result: result.to_owned(),
+        TargetResult {
+            result,
             job: Some(record.job.to_string()),
             why: record.result.result_desc.clone(),
             permit: record.permit().filter(|_| !record.commands.is_empty()),
         }
     }
 
-    fn unbegun(result: &str, why: impl ToString) -> End {
-        End { result: result.to_owned(), why: Some(why.to_string()), ..End::default() }
+    fn not_started(result: RowResult, why: impl ToString) -> TargetResult {
+        TargetResult { result, why: Some(why.to_string()), ..TargetResult::default() }
     }
 
-    fn is_well(&self) -> bool {
-        plan_rows::is_up_to_date(&self.result)
+    fn is_up_to_date(&self) -> bool {
+        self.result.is_up_to_date()
     }
 }
 
@@ -91,8 +93,8 @@ fn rows(params: &Params) -> Result<Vec<PlanRow>, RpcError> {
 }
 
 async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
-    let ((registry, device), rows) =
-        (options::device(&run.state(), run.params())?, rows(run.params())?);
+    let (registry, device) = options::device(&run.state(), run.params())?;
+    let rows = rows(run.params())?;
     let machine = DeviceHandle::new(&run, &registry, &CALL, &device);
     let permits =
         machine.job()?.needs.scope.iter().flat_map(|scope| scope.permits.clone()).collect();
@@ -100,7 +102,7 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
     let mut stop =
         Box::pin(maintenance::take_out(&machine, &rows, &child_options)).await.err().map(|error| {
             let is_stopped = matches!(error.outcome(), Outcome::Cancelled | Outcome::Timeout);
-            (if is_stopped { "not_run" } else { "declined" }, error.to_string())
+            (if is_stopped { RowResult::NotRun } else { RowResult::Declined }, error.to_string())
         });
     let mut ends = Vec::new();
     let images = images(&run.state().config);
@@ -110,10 +112,11 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         let text = format!("{}: {} of {} targets done", machine.name(), ends.len(), rows.len());
         run.progress(ends.len(), rows.len(), &text);
         let end = match &stop {
-            Some((result, why)) => End::unbegun(result, why),
-            None if failed_packages.contains(&row.image) => {
-                End::unbegun("not_run", "its image has just failed on another target")
-            }
+            Some((result, why)) => TargetResult::not_started(*result, why),
+            None if failed_packages.contains(&row.image) => TargetResult::not_started(
+                RowResult::NotRun,
+                "its image has just failed on another target",
+            ),
             None => {
                 machine
                     .memoize(&format!("end {}", row.target), flash(&machine, row, &child_options))
@@ -121,27 +124,31 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
             }
         };
         // A BMC that may still write gets nothing more, whatever it writes.
-        if !end.is_well() && (row.component <= Component::Bios || end.result == "unknown") {
-            stop.get_or_insert(("not_run", format!("{} did not end well", row.target)));
+        if !end.is_up_to_date()
+            && (row.component <= Component::Bios || end.result == RowResult::Unknown)
+        {
+            stop.get_or_insert((RowResult::NotRun, format!("{} did not end well", row.target)));
         }
         let image = row.image.as_ref().and_then(|name| images.get(name));
-        if end.result == "failed" && image.is_some_and(|image| image.catalog.is_some()) {
+        if end.result == RowResult::Failed && image.is_some_and(|image| image.catalog.is_some()) {
             failed_packages.insert(&row.image);
         }
         child_options.paid = child_options.paid.or(end.permit);
         ends.push((&row.target, end));
     }
     let output = Value::from_iter(ends.iter().map(|(target, end)| (*target, json!(end))));
-    let Some((target, first)) = ends.iter().find(|(_, end)| !end.is_well()) else {
+    let Some((target, first)) = ends.iter().find(|(_, end)| !end.is_up_to_date()) else {
         return Ok(output);
     };
-    let has = |result: &str| ends.iter().any(|(_, end)| end.result == result);
+    let has = |result: RowResult| ends.iter().any(|(_, end)| end.result == result);
     let outcome = match () {
-        () if has("unknown") => Outcome::Indeterminate,
-        () if has("failed") || has("updated") || has("running") => Outcome::Failed,
+        () if has(RowResult::Unknown) => Outcome::Indeterminate,
+        () if has(RowResult::Failed) || has(RowResult::Updated) || has(RowResult::Running) => {
+            Outcome::Failed
+        }
         () => Outcome::Declined,
     };
-    let text = format!("{target}: {}", first.why.as_ref().unwrap_or(&first.result));
+    let text = format!("{target}: {}", first.why.as_deref().unwrap_or(first.result.as_str()));
     Err(JobError::Partly { outcome, text, output })
 }
 
@@ -149,7 +156,7 @@ async fn flash(
     machine: &DeviceHandle<'_>,
     row: &PlanRow,
     child_options: &ChildOptions,
-) -> Result<End, JobError> {
+) -> Result<TargetResult, JobError> {
     let own = json!({
         "device": machine.name(),
         "target": row.target,
@@ -164,11 +171,13 @@ async fn flash(
         child_options: child_options.clone(),
     };
     Ok(match machine.run.world().run_child(part).await {
-        Ok(record) => End::of(&record),
+        Ok(record) => TargetResult::of(&record),
         Err(error @ (JobError::Cancelled(_) | JobError::Timeout(_))) => {
-            End::unbegun("not_run", error)
+            TargetResult::not_started(RowResult::NotRun, error)
         }
-        Err(error @ JobError::Indeterminate(_)) => End::unbegun("unknown", error),
-        Err(error) => End::unbegun("declined", error),
+        Err(error @ JobError::Indeterminate(_)) => {
+            TargetResult::not_started(RowResult::Unknown, error)
+        }
+        Err(error) => TargetResult::not_started(RowResult::Declined, error),
     })
 }

@@ -30,6 +30,8 @@ async fn firmware_image_delete(run: Run) -> Result<Value, JobError> {
     let name = params::text(run.params(), "image");
     run.revision_at(&path(&["firmware"]));
     references::image(&run.state(), run.params())?;
-    references::check_idle(&run, name).and(references::check_snapshots(&run, name))?;
-    run.remove(&path(&["firmware", "images", name])).and(Ok(Value::Null))
+    references::check_idle(&run, name)?;
+    references::check_snapshots(&run, name)?;
+    run.remove(&path(&["firmware", "images", name]))?;
+    Ok(Value::Null)
 }

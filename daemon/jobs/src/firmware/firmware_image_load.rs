@@ -101,8 +101,8 @@ fn order(state: &State, params: &Params) -> Result<ImportRequest, RpcError> {
         }
         None | Some(("https" | "http", _)) => {}
         Some(("s3" | "volume", rest)) => {
-            let (registry, (name, key)) =
-                (Registry::of(&state.config), rest.split_once('/').unwrap_or((rest, "")));
+            let registry = Registry::of(&state.config);
+            let (name, key) = rest.split_once('/').unwrap_or((rest, ""));
             let volume = find(&registry.volumes, ("from", "remote volume"), name)?;
             load.logins = registry.logins(&volume.credential);
             (load.from, load.bucket) = match volume.url.strip_prefix("file://") {
@@ -143,7 +143,9 @@ fn bare(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
             }
         };
     normalise(&mut fields);
-    check_name("image", name).and(Image::read(&fields)).and(Ok(Some((name.to_owned(), fields))))
+    check_name("image", name)?;
+    Image::read(&fields)?;
+    Ok(Some((name.to_owned(), fields)))
 }
 
 /// Has the first member that can do so read the files.

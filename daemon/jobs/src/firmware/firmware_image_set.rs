@@ -54,11 +54,13 @@ fn merged(state: &State, params: &Params) -> Result<Value, RpcError> {
 }
 
 async fn firmware_image_set(run: Run) -> Result<Value, JobError> {
-    let (name, fields) = (params::text(run.params(), "image"), merged(&run.state(), run.params())?);
+    let name = params::text(run.params(), "image");
+    let fields = merged(&run.state(), run.params())?;
     let at = path(&["firmware", "images", name]);
     references::check_idle(&run, name)?;
     if run.get(&at).is_some_and(|old| old["version"] != fields["version"]) {
         references::check_snapshots(&run, name)?;
     }
-    run.set(&at, fields).and(Ok(Value::Null))
+    run.set(&at, fields)?;
+    Ok(Value::Null)
 }

@@ -57,14 +57,17 @@ struct Row<'a> {
 }
 
 async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
-    let (state, name) = (run.state(), params::text(run.params(), "name"));
+    let state = run.state();
+    let name = params::text(run.params(), "name");
     if references::snapshots(&state).contains_key(name) {
         return Err(JobError::Conflict(format!("there is a snapshot {name}; take another name")));
     }
-    let (registry, images) = (Registry::of(&state.config), images(&state.config));
+    let registry = Registry::of(&state.config);
+    let images = images(&state.config);
     let devices = params::devices(&registry, run.params())?;
     let seen = inventory::all(&run, &registry, &devices).await?;
-    let (mut all, mut unread) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut unread = Vec::new();
     for (device, seen) in devices.iter().map(|device| device.target.name.as_str()).zip(&seen) {
         let Ok(seen) = seen else {
             unread.push(device);
@@ -86,11 +89,12 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     if all.is_empty() {
         return Err(JobError::failed("no version could be read; firmware_status says why"));
     }
-    let (all, mut targets) = (plan_rows::fold(all), BTreeMap::<_, Vec<_>>::new());
+    let all = plan_rows::fold(all);
+    let mut targets = BTreeMap::<_, Vec<_>>::new();
     all.iter().for_each(|row| {
         targets.entry(row["target"].as_str().unwrap_or_default()).or_default().push(row)
     });
-    let taken = run.world().now();
+    let taken = run.clock().now();
     let expires = run.int("expires_in_s").map(|seconds| Time(taken.0 + seconds * 1_000_000));
     let snapshot = json!({"taken": taken, "expires": expires, "targets": targets});
     run.set(&path(&["firmware", "snapshots", name]), plan_rows::bounded(snapshot)?)?;

@@ -23,6 +23,6 @@ pub(crate) static JOB: Job = Job {
 
 async fn firmware_snapshot_delete(run: Run) -> Result<Value, JobError> {
     references::snapshot(&run.state(), run.params(), "name")?;
-    run.remove(&path(&["firmware", "snapshots", params::text(run.params(), "name")]))
-        .and(Ok(Value::Null))
+    run.remove(&path(&["firmware", "snapshots", params::text(run.params(), "name")]))?;
+    Ok(Value::Null)
 }

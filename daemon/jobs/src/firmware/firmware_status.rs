@@ -42,12 +42,10 @@ struct Row<'a> {
 
 async fn firmware_status(run: Run) -> Result<Value, JobError> {
     let registry = rights::visible(&run.state(), run.principal());
-    let (devices, images) =
-        (params::devices(&registry, run.params())?, images(&run.state().config));
-    let (seen, request) = (
-        inventory::all(&run, &registry, &devices).await?,
-        options::selection_options(run.params()),
-    );
+    let devices = params::devices(&registry, run.params())?;
+    let images = images(&run.state().config);
+    let seen = inventory::all(&run, &registry, &devices).await?;
+    let request = options::selection_options(run.params());
     let mut all = Vec::new();
     for (device, seen) in devices.iter().zip(&seen) {
         let name = device.target.name.as_str();

@@ -132,7 +132,8 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
             Err(error) => (error.outcome(), error.to_string(), json!(error.output())),
         })
     };
-    let (registry, nobody) = (Registry::of(&run.state().config), Device::default());
+    let registry = Registry::of(&run.state().config);
+    let nobody = Device::default();
     let master = DeviceHandle::new(&run, &registry, &CALL, &nobody);
     let (outcome, text, output) = master.memoize("ended", ended).await?;
     if let Some(name) = run.text("tell") {
@@ -143,8 +144,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
         ];
         let words = words.map(|(key, word)| (key.to_owned(), word)).into();
         let step = DeviceRequest::Program { program: registry.task("tell", name)?, words };
-        let answer =
-            master.send("tell", (step, RESTORING), async { Ok(run.world().master().0) }).await?;
+        let answer = master.send("tell", (step, RESTORING), async { Ok(run.master()) }).await?;
         if answer.sent != Delivery::All {
             run.warn(format!("tell: {}", answer.said));
         }
@@ -202,7 +202,8 @@ async fn earlier(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
     if let Some((row, _)) =
         all.values().flatten().zip(before.values().flatten()).find(|(a, b)| a != b)
     {
-        let (text, output) = (row.why.clone().unwrap_or_default(), plan_rows::output(&all));
+        let text = row.why.clone().unwrap_or_default();
+        let output = plan_rows::output(&all);
         return Err(JobError::Partly { outcome: Outcome::Declined, text, output });
     }
     plan["plan"] = json!(id);

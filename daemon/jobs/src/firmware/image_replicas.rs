@@ -3,6 +3,7 @@
 use crate::{JobError, Run};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
+use tiebeam_core::member::NodeState;
 use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::ImageRequest;
 
@@ -17,26 +18,32 @@ pub async fn request<T: DeserializeOwned>(
     node: u32,
     request: ImageRequest,
 ) -> Result<T, String> {
-    serde_json::from_value(run.world().image_request(node, request).await?)
+    serde_json::from_value(run.devices().image_request(node, request).await?)
         .map_err(|error| error.to_string())
 }
 
 /// The members that are online.
 pub fn online(run: &Run) -> Vec<u32> {
     let state = run.world().latest_state();
-    state.members.keys().copied().filter(|node| run.world().node_state(*node) == "online").collect()
+    state
+        .members
+        .keys()
+        .copied()
+        .filter(|node| run.cluster().node_state(*node) == NodeState::Online)
+        .collect()
 }
 
 /// The members that have the file whole and serve BMCs. Members that lack the file fetch it first.
 /// The inner error says that there are too few copies.
 pub async fn servers(run: &Run, file: &ImageFile) -> Result<Result<Vec<u32>, String>, JobError> {
-    let (state, mut round) = (run.world().latest_state(), 0);
+    let state = run.world().latest_state();
+    let mut round = 0;
     let needed = state.voters().count().min(2);
     loop {
         let nodes = online(run);
         let keep = |node: &u32| request::<bool>(run, *node, ImageRequest::Keep(file.clone()));
         let answers = join_all(nodes.iter().map(keep)).await;
-        run.stop_reason().map_or(Ok(()), Err)?;
+        run.ensure_not_stopped()?;
         let copies = answers.iter().flatten().count();
         let serving = nodes.iter().zip(&answers).filter(|(_, serves)| **serves == Ok(true));
         let serving = Vec::from_iter(serving.map(|(node, _)| *node));
@@ -51,6 +58,6 @@ pub async fn servers(run: &Run, file: &ImageFile) -> Result<Result<Vec<u32>, Str
                 _ => Ok(serving),
             });
         }
-        run.world().sleep(500).await;
+        run.clock().sleep(500).await;
     }
 }

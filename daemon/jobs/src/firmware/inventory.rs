@@ -52,7 +52,8 @@ impl FirmwareStatus {
 
     /// The items that `targets` names, or why there are none.
     pub fn items(&self, params: &Params) -> Result<Vec<&Item>, String> {
-        let (wanted, all) = (params::texts(params, "targets"), &self.firmware.items);
+        let wanted = params::texts(params, "targets");
+        let all = &self.firmware.items;
         let items = Vec::from_iter(
             all.iter().filter(|item| wanted.is_empty() || item.is_named_by(&wanted)),
         );
@@ -101,10 +102,11 @@ pub async fn all(
     let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
     let mut seen = Vec::new();
     for some in devices.chunks(AT_ONCE) {
-        let (done, count) = (seen.len(), devices.len());
+        let done = seen.len();
+        let count = devices.len();
         run.progress(done, count, &format!("{done} of {count} BMCs read"));
         let mut found = survey::devices(run, registry, some, &base, &|_| vec![Check::Bmc]).await;
-        run.stop_reason().map_or(Ok(()), Err)?;
+        run.ensure_not_stopped()?;
         let findings = some.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
         seen.extend(
             findings.map(|finding| FirmwareStatus::of(finding).map_err(|miss| miss.to_string())),

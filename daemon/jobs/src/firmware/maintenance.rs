@@ -70,7 +70,8 @@ fn go_on(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
 
 /// Checks the machine, and notes what this job is going to change.
 async fn prepare(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, JobError> {
-    let (run, wait) = (machine.run, PollTimer::new(machine));
+    let run = machine.run;
+    let wait = PollTimer::new(machine);
     let declined = |miss: CheckFailure| JobError::Declined(miss.why);
     decline_if(preconditions::of_hold(&run.world().latest_state(), machine.name(), run.caller()))?;
     while let Some(why) = run.world().latest_state().taken(machine.name()) {
@@ -104,7 +105,8 @@ async fn prepare(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, Jo
     } else {
         sight.power.ok().filter(|word| word == "on" || word == "off")
     };
-    let (by, why) = (run.caller().to_owned(), "firmware".to_owned());
+    let by = run.caller().to_owned();
+    let why = "firmware".to_owned();
     Ok(Hold { by, why, job: Some(run.job_id()), undo, was, over: None })
 }
 

@@ -31,6 +31,7 @@ mod plan_rows;
 mod preconditions;
 mod references;
 mod rollout;
+mod row_result;
 mod selection;
 pub mod vcenter_remove;
 pub mod vcenter_set;

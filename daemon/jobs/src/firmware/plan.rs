@@ -5,6 +5,7 @@ use super::options::{self, WEEK_S};
 use super::plan_rows::{self, ANY_TARGET, PlanRow, PlanRows};
 use super::{image_replicas, preconditions, references};
 use crate::devices::{params, rights, survey};
+use crate::firmware::row_result::RowResult;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +27,10 @@ type Remembered = BTreeMap<String, BTreeMap<String, Value>>;
 
 /// Looks at the devices and returns the plan's output.
 pub async fn make(run: &Run) -> Result<Value, JobError> {
-    let (state, params) = (run.state(), run.params());
-    let (registry, images) = (rights::visible(&state, run.principal()), images(&state.config));
+    let state = run.state();
+    let params = run.params();
+    let registry = rights::visible(&state, run.principal());
+    let images = images(&state.config);
     let remembered = run.param("snapshot").map(|_| remembered(run)).transpose()?;
     let mut devices = params::devices(&registry, params)?;
     if let (Some(known), None) = (&remembered, run.param("devices")) {
@@ -35,7 +38,8 @@ pub async fn make(run: &Run) -> Result<Value, JobError> {
     }
     let seen = inventory::all(run, &registry, &devices).await?;
     let unmet = preconditions::unmet(run, &registry, &devices).await?;
-    let (mut all, mut shared) = (PlanRows::new(), BTreeSet::new());
+    let mut all = PlanRows::new();
+    let mut shared = BTreeSet::new();
     // The first blade gets the rows that blades share. A member would come last with them.
     let mut in_turn = Vec::from_iter(devices.iter().zip(&seen));
     in_turn.sort_by_key(|(device, _)| device.entry.node.is_some());
@@ -51,7 +55,7 @@ pub async fn make(run: &Run) -> Result<Value, JobError> {
         {
             rows.iter_mut()
                 .filter(|row| row.is_ready())
-                .for_each(|row| row.end("declined", Some(&why)));
+                .for_each(|row| row.end(RowResult::Declined, Some(&why)));
         }
         let bmc = target.bmc.as_ref().map(|bmc| &bmc.address);
         rows.retain(|row| {
@@ -79,7 +83,7 @@ fn remembered(run: &Run) -> Result<Remembered, JobError> {
 
 fn declined(target: &str, why: &str) -> PlanRow {
     let mut row = PlanRow { target: target.to_owned(), ..PlanRow::default() };
-    row.end("declined", Some(why));
+    row.end(RowResult::Declined, Some(why));
     row
 }
 
@@ -89,7 +93,8 @@ fn of_device(
     seen: &FirmwareStatus,
     known: Option<&BTreeMap<String, Value>>,
 ) -> Result<Vec<PlanRow>, String> {
-    let (request, mut rows) = (options::selection_options(run.params()), Vec::new());
+    let request = options::selection_options(run.params());
+    let mut rows = Vec::new();
     for item in seen.items(run.params())? {
         let choice = Choice { images, system: &seen.system, item };
         let mut row = PlanRow {
@@ -103,7 +108,7 @@ fn of_device(
             None => choose(&mut row, choice, &request),
             Some(None) => continue,
             Some(Some(version)) if version == item.version && !request.same => {
-                row.end("already", None)
+                row.end(RowResult::Already, None)
             }
             Some(Some(version)) => match choice.image_of(version) {
                 Some((name, _)) => choose(
@@ -111,7 +116,9 @@ fn of_device(
                     choice,
                     &SelectionOptions { to: Some(name.clone()), older: true, ..request.clone() },
                 ),
-                None => row.end("no_image", Some(&format!("no image of {version} is stored"))),
+                None => {
+                    row.end(RowResult::NoImage, Some(&format!("no image of {version} is stored")))
+                }
             },
         }
         rows.push(row);
@@ -126,16 +133,16 @@ fn of_device(
 fn choose(row: &mut PlanRow, choice: Choice<'_>, request: &SelectionOptions) {
     let ((name, image), note) = match choice.pick(request) {
         Ok(picked) => picked,
-        Err(why) => return row.end("no_image", Some(&why)),
+        Err(why) => return row.end(RowResult::NoImage, Some(&why)),
     };
     (row.component, row.image, row.to) =
         (image.component, Some(name.clone()), Some(image.version.clone()));
     match choice.refusal(image, request) {
         _ if image.is_run_by(&choice.item.version) && !request.same => {
-            row.end("already", note.as_deref())
+            row.end(RowResult::Already, note.as_deref())
         }
-        Some(why) => row.end("declined", Some(&why)),
-        None => row.end("ready", note.or(choice.way_back_note(image)).as_deref()),
+        Some(why) => row.end(RowResult::Declined, Some(&why)),
+        None => row.end(RowResult::Ready, note.or(choice.way_back_note(image)).as_deref()),
     }
 }
 
@@ -155,14 +162,15 @@ pub async fn check_files(run: &Run, images: &Images, all: &mut PlanRows) -> Resu
                 return Err(JobError::Declined(image_replicas::NO_LISTENER.to_owned()));
             }
             Ok(_) => {}
-            Err(why) => rows.into_iter().for_each(|row| row.end("declined", Some(&why))),
+            Err(why) => rows.into_iter().for_each(|row| row.end(RowResult::Declined, Some(&why))),
         }
     }
     Ok(())
 }
 
 fn warn(run: &Run, devices: &[Device], seen: &[Result<FirmwareStatus, String>], all: &PlanRows) {
-    let (mut clocks, mut keys) = (Vec::new(), Vec::new());
+    let mut clocks = Vec::new();
+    let mut keys = Vec::new();
     for (Device { entry, target }, seen) in devices.iter().zip(seen) {
         if seen.as_ref().is_ok_and(|seen| seen.firmware.clock_ahead_s.unsigned_abs() > CLOCK_S) {
             clocks.push(target.name.as_str());
@@ -231,7 +239,8 @@ async fn warn_of_users(
 }
 
 fn output(run: &Run, all: &PlanRows) -> Value {
-    let (mut output, id) = (plan_rows::output(all), run.job_id());
+    let mut output = plan_rows::output(all);
+    let id = run.job_id();
     let count = |is_so: fn(&PlanRow) -> bool| {
         all.values().flatten().filter(|row| is_so(row)).count() as u64
     };

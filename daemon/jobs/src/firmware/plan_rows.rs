@@ -2,6 +2,7 @@
 //! the history, so the fields are a format.
 
 use crate::JobError;
+use crate::firmware::row_result::RowResult;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -22,8 +23,7 @@ pub struct PlanRow {
     pub component: Component,
     /// The item's lasting name.
     pub target: String,
-    /// `ready`, `updated`, …
-    pub result: String,
+    pub result: RowResult,
     /// The version that ran at the plan.
     pub from: Option<String>,
     /// The image's version.
@@ -46,18 +46,14 @@ pub type PlanRows = BTreeMap<String, Vec<PlanRow>>;
 impl PlanRow {
     /// Whether the row is still to be done.
     pub fn is_ready(&self) -> bool {
-        self.result == "ready"
+        self.result == RowResult::Ready
     }
 
     /// Gives the row a result.
-    pub fn end(&mut self, result: &str, why: Option<&str>) {
-        (self.result, self.why) = (result.to_owned(), why.map(tiebeam_devices::cell::line));
+    pub fn end(&mut self, result: RowResult, why: Option<&str>) {
+        self.result = result;
+        self.why = why.map(tiebeam_devices::cell::line);
     }
-}
-
-/// Whether a result says that the target runs the image's version.
-pub fn is_up_to_date(result: &str) -> bool {
-    ["updated", "already"].contains(&result)
 }
 
 /// Each different row once, with the host list `devices`.
@@ -88,7 +84,7 @@ pub fn unfold(output: &Value) -> PlanRows {
 /// `{summary, counts, rows}`.
 pub fn output(rows: &PlanRows) -> Value {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    rows.values().flatten().for_each(|row| *counts.entry(&row.result).or_default() += 1);
+    rows.values().flatten().for_each(|row| *counts.entry(row.result.as_str()).or_default() += 1);
     let summary =
         Vec::from_iter(counts.iter().rev().map(|(word, count)| format!("{word} {count}")));
     let each = rows.iter().flat_map(|(device, rows)| rows.iter().map(|row| (device.as_str(), row)));

@@ -44,7 +44,7 @@ pub fn may_go_on(machine: &DeviceHandle<'_>, device: &str) -> bool {
     world.latest_state().acts_on(device).last().is_some_and(|act| {
         act.aim.verb == "firmware"
             && act.outcome == Outcome::Indeterminate
-            && world.clock_us() < act.ended_us + lasts_us
+            && world.clock().clock_us() < act.ended_us + lasts_us
     })
 }
 

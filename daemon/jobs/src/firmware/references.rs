@@ -1,6 +1,7 @@
 //! Images, snapshots and plans that are stored, and who needs them.
 
 use crate::devices::params;
+use crate::firmware::row_result::RowResult;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -51,7 +52,7 @@ pub fn rows_of(snapshot: &Value) -> impl Iterator<Item = &Value> {
 
 /// The record of a job that has made a plan.
 pub fn plan(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
-    run.world().record_of(id).filter(|record| {
+    run.history().record_of(id).filter(|record| {
         let has_planned =
             record.result.result_output.as_ref().is_some_and(|all| all["next"].is_string());
         &*record.name == "firmware_update" && record.outcome == Some(Outcome::Ok) && has_planned
@@ -64,7 +65,7 @@ pub fn check_idle(run: &Run, image: &str) -> Result<(), JobError> {
         rows.as_array()
             .into_iter()
             .flatten()
-            .any(|row| row["image"] == image && row["result"] == "ready")
+            .any(|row| row["image"] == image && RowResult::of_output(row) == Some(RowResult::Ready))
     };
     for job in run.world().latest_state().jobs.values().filter(|job| !job.has_ended()) {
         let params = &job.record.parameters;

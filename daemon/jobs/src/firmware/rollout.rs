@@ -8,6 +8,7 @@ use crate::devices::act::device_handle::DeviceHandle;
 use crate::devices::act::drain;
 use crate::devices::act::fleet::{AT_ONCE_MAX, in_order};
 use crate::devices::rights::Rights;
+use crate::firmware::row_result::RowResult;
 use crate::world::{ChildJob, ChildOptions};
 use crate::{JobError, Run};
 use futures_util::future::{Either, select};
@@ -79,15 +80,16 @@ pub async fn wait_for_orphans(run: &Run) -> Result<(), JobError> {
             break;
         }
         run.world().progress(0, &format!("waits for {} of an earlier update", ids.join(", ")));
-        run.world().sleep(4 * TICK_MS).await;
-        run.stop_reason().map_or(Ok(()), Err)?;
+        run.clock().sleep(4 * TICK_MS).await;
+        run.ensure_not_stopped()?;
     }
     Ok(())
 }
 
 /// Does the recorded plan.
 pub async fn run(run: &Run, plan: &Value) -> Result<Value, JobError> {
-    let (registry, rows) = (Registry::of(&run.state().config), plan_rows::unfold(plan));
+    let registry = Registry::of(&run.state().config);
+    let rows = plan_rows::unfold(plan);
     let known = registry
         .devices
         .keys()
@@ -100,9 +102,10 @@ pub async fn run(run: &Run, plan: &Value) -> Result<Value, JobError> {
         Ok(<[_; 2]>::from(in_order(run, &CALL, ready)).map(names))
     };
     let [others, members] = run.memoize("order", order).await?;
-    let (params, count) =
-        (plan["params"].as_object().cloned().unwrap_or_default(), others.len() + members.len());
-    let (carriers, term) = (blades::carriers(&devices, &rows), run.world().master().1);
+    let params = plan["params"].as_object().cloned().unwrap_or_default();
+    let count = others.len() + members.len();
+    let carriers = blades::carriers(&devices, &rows);
+    let term = run.term();
     let rollout =
         Rollout { run, rows, params, registry: &registry, devices, carriers, count, term };
     let at_once = run.param("batch").map_or(1, |_| Batches::of(run, count).size.min(AT_ONCE_MAX));
@@ -119,10 +122,11 @@ impl Rollout<'_> {
         at_once: usize,
         ends: &mut Ends,
     ) -> Result<(), JobError> {
-        let (world, failures_max) =
-            (self.run.world(), self.run.int("stop_after_failures").unwrap_or(1));
+        let world = self.run.world();
+        let failures_max = self.run.int("stop_after_failures").unwrap_or(1);
         let is_noted = |what: &str, name: &str| world.recorded(&format!("{what} {name}")).is_some();
-        let (mut live, mut new) = (FuturesUnordered::new(), Vec::new());
+        let mut live = FuturesUnordered::new();
+        let mut new = Vec::new();
         // What an earlier master began comes first, so that those failures count at once.
         for name in names.iter().rev() {
             match (is_noted("begun", name), is_noted("end", name)) {
@@ -145,7 +149,7 @@ impl Rollout<'_> {
                 }
             }
             self.tell_progress(ends.len(), failures)?;
-            let end = match select(live.next(), world.sleep(4 * TICK_MS)).await {
+            let end = match select(live.next(), world.clock().sleep(4 * TICK_MS)).await {
                 Either::Left((end, _)) => end,
                 // A job that is to stop has no pauses.
                 Either::Right((_, end)) if self.run.stop_reason().is_some() => end.await,
@@ -168,7 +172,7 @@ impl Rollout<'_> {
         let other = self.carriers.get(name)?;
         let targets = &ends.get(other)?.targets;
         let is_well = |row: &PlanRow| {
-            targets[&row.target]["result"].as_str().is_some_and(plan_rows::is_up_to_date)
+            RowResult::of_output(&targets[&row.target]).is_some_and(RowResult::is_up_to_date)
         };
         (!self.rows[other].iter().filter(|row| blades::updates_all(row)).all(is_well)).then(|| {
             MachineResult {
@@ -181,17 +185,20 @@ impl Rollout<'_> {
 
     /// An error ends a run that another master has overtaken.
     fn check_term(&self) -> Result<(), JobError> {
-        let why = || JobError::Indeterminate("another master goes on with the job".to_owned());
-        (self.run.world().master().1 == self.term).then_some(()).ok_or_else(why)
+        if self.run.term() != self.term {
+            return Err(JobError::Indeterminate("another master goes on with the job".to_owned()));
+        }
+        Ok(())
     }
 
     fn tell_progress(&self, done: usize, failures: usize) -> Result<(), JobError> {
-        let (world, state) = (self.run.world(), self.run.world().latest_state());
+        let world = self.run.world();
+        let state = self.run.world().latest_state();
         let mut texts = vec![format!("{done} of {} machines done", self.count)];
         texts.extend((failures > 0).then(|| format!("{failures} failed")));
         for part in state.live_children(&self.run.job_id()).take(NAMED_MAX) {
             let deepest = state.live_children(&part.record.job).next().unwrap_or(part);
-            texts.extend(world.progress_of(&deepest.record.job));
+            texts.extend(world.history().progress_of(&deepest.record.job));
         }
         self.check_term().map(|()| self.run.progress(done, self.count, &texts.join("; ")))
     }
@@ -243,7 +250,8 @@ impl Rollout<'_> {
                     ..MachineResult::default()
                 },
             };
-            self.check_term().and(Ok(end))
+            self.check_term()?;
+            Ok(end)
         };
         Ok((name.clone(), self.run.memoize(&format!("end {name}"), end).await?))
     }
@@ -280,10 +288,10 @@ impl Rollout<'_> {
         {
             let stopped =
                 || self.run.stop_reason().map(|_| format!("device_return follows job {job}"));
-            if let Some(why) = world.last_retry_error("held", name).or_else(stopped) {
+            if let Some(why) = world.cluster().last_retry_error("held", name).or_else(stopped) {
                 return Ok(Some(why));
             }
-            world.sleep(TICK_MS).await;
+            world.clock().sleep(TICK_MS).await;
             self.check_term()?;
         }
         Ok(None)
@@ -295,14 +303,19 @@ impl Rollout<'_> {
             for row in rows.iter_mut().filter(|row| row.is_ready()) {
                 let end = ends.get(name);
                 let own = end.map_or(&Value::Null, |end| &end.targets[&row.target]);
-                match (own["result"].as_str(), end.map(|end| (end.outcome, end.why.as_deref()))) {
+                match (RowResult::of_output(own), end.map(|end| (end.outcome, end.why.as_deref())))
+                {
                     (Some(result), _) => row.end(result, own["why"].as_str()),
-                    (None, Some((None, _))) => row.end("running", None),
-                    (None, Some((Some(Outcome::Declined), why))) => row.end("declined", why),
-                    (None, Some((Some(Outcome::Indeterminate), why))) => row.end("unknown", why),
-                    (None, end) => row.end("not_run", end.and_then(|(_, why)| why)),
+                    (None, Some((None, _))) => row.end(RowResult::Running, None),
+                    (None, Some((Some(Outcome::Declined), why))) => {
+                        row.end(RowResult::Declined, why)
+                    }
+                    (None, Some((Some(Outcome::Indeterminate), why))) => {
+                        row.end(RowResult::Unknown, why)
+                    }
+                    (None, end) => row.end(RowResult::NotRun, end.and_then(|(_, why)| why)),
                 }
-                results.push(row.result.clone());
+                results.push(row.result);
             }
         }
         let mut output = plan_rows::output(&self.rows);
@@ -313,21 +326,25 @@ impl Rollout<'_> {
             ends.iter().filter_map(|(name, end)| Some((name, end.held.as_ref()?))),
         );
         output["held"] = json!(held);
-        let are_all = |words: &[&str]| results.iter().all(|one| words.contains(&one.as_str()));
+        let are_all = |allowed: &[RowResult]| results.iter().all(|one| allowed.contains(one));
         // A fleet that is up to date stays so, whatever the plan says of one silent BMC.
-        let has = |result: &str| !output["counts"][result].is_null();
-        let is_refused =
-            |row: &PlanRow| row.result == "declined" && row.target != plan_rows::ANY_TARGET;
+        let has = |result: RowResult| !output["counts"][result.as_str()].is_null();
+        let is_refused = |row: &PlanRow| {
+            row.result == RowResult::Declined && row.target != plan_rows::ANY_TARGET
+        };
         let is_current = results.is_empty() && !self.rows.values().flatten().any(is_refused);
-        let is_declined = has("declined") && !(is_current && has("already"));
+        let is_declined = has(RowResult::Declined) && !(is_current && has(RowResult::Already));
         let outcome = match self.run.stop_reason() {
-            None if are_all(&["declined", "not_run"]) && is_declined && held.is_empty() => {
+            None if are_all(&[RowResult::Declined, RowResult::NotRun])
+                && is_declined
+                && held.is_empty() =>
+            {
                 Outcome::Declined
             }
-            _ if results.iter().all(|one| plan_rows::is_up_to_date(one)) && held.is_empty() => {
+            _ if results.iter().all(|one| one.is_up_to_date()) && held.is_empty() => {
                 return Ok(output);
             }
-            _ if results.iter().any(|one| one == "unknown") => Outcome::Indeterminate,
+            _ if results.contains(&RowResult::Unknown) => Outcome::Indeterminate,
             stop => stop.map_or(Outcome::Failed, |stop| stop.outcome()),
         };
         let whys = ends.iter().filter_map(|(name, end)| {

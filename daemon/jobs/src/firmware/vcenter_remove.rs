@@ -28,10 +28,12 @@ fn remove(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> 
     let name = params::text(params, "name");
     registry.vcenter("name", name)?;
     registry.vcenters.remove(name);
-    edit::check_unused(registry).and(Ok(Edited::of([name])))
+    edit::check_unused(registry)?;
+    Ok(Edited::of([name]))
 }
 
 async fn vcenter_remove(run: Run) -> Result<Value, JobError> {
     edit::plan(&run, remove)?;
-    run.remove(&path(&["vcenters", params::text(run.params(), "name")])).and(Ok(Value::Null))
+    run.remove(&path(&["vcenters", params::text(run.params(), "name")]))?;
+    Ok(Value::Null)
 }

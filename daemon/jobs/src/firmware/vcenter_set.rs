@@ -35,8 +35,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let (name, text) =
-        (params::text(params, "name"), |key: &str| Some(params.get(key)?.as_str()?.to_owned()));
+    let name = params::text(params, "name");
+    let text = |key: &str| Some(params.get(key)?.as_str()?.to_owned());
     check_name("name", name)?;
     let vcenter = registry.vcenters.entry(name.to_owned()).or_default();
     text("address").into_iter().for_each(|address| vcenter.address = address);
@@ -46,8 +46,10 @@ fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
 }
 
 async fn vcenter_set(run: Run) -> Result<Value, JobError> {
-    let (name, (registry, _)) = (params::text(run.params(), "name"), edit::plan(&run, set)?);
+    let name = params::text(run.params(), "name");
+    let (registry, _) = edit::plan(&run, set)?;
     let at = path(&["vcenters", name]);
     run.revision_at(&at);
-    run.set(&at, json!(registry.vcenters.get(name))).and(Ok(Value::Null))
+    run.set(&at, json!(registry.vcenters.get(name)))?;
+    Ok(Value::Null)
 }

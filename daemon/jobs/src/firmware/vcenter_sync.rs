@@ -33,9 +33,10 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
-    let (registry, name) =
-        (Registry::of(&run.state().config), params::text(run.params(), "vcenter"));
-    let (vcenter, question) = ([registry.vcenter("vcenter", name)?], SurveyKind::Hosts(None));
+    let registry = Registry::of(&run.state().config);
+    let name = params::text(run.params(), "vcenter");
+    let vcenter = [registry.vcenter("vcenter", name)?];
+    let question = SurveyKind::Hosts(None);
     let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
     let mut found = survey::devices(&run, &registry, &vcenter, &base, &|_| vec![Check::Bmc]).await;
     let found = found.remove(name).unwrap_or_default();
@@ -43,15 +44,15 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     let at = path(&["vcenters", name]);
     run.revision_at(&at);
     run.set(&at.child("pin"), json!(found.pins.bmc))?;
-    let (devices, mut tally) =
-        (params::devices(&registry, &Params::new())?, ResultSummary::default());
+    let devices = params::devices(&registry, &Params::new())?;
+    let mut tally = ResultSummary::default();
     let fitting = Vec::from_iter(found.hosts.iter().map(|host| fitting(&devices, &host.is)));
     for (host, own) in found.hosts.iter().zip(&fitting) {
         match own[..] {
             [] => tally.note("unknown", &host.name),
             [device] if fitting.iter().filter(|other| *other == own).count() == 1 => {
-                let (at, link) =
-                    (path(&["devices", device]), json!(format!("{name}/{}", host.name)));
+                let at = path(&["devices", device]);
+                let link = json!(format!("{name}/{}", host.name));
                 if registry.devices[device]["host"] == link {
                     tally.note("kept", device);
                 } else if edit::moves_held(&run.state(), device, "host", &link) {

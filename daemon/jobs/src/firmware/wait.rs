@@ -13,11 +13,11 @@ pub struct PollTimer<'a> {
 impl<'a> PollTimer<'a> {
     /// A wait that begins now.
     pub fn new(machine: &'a DeviceHandle<'a>) -> PollTimer<'a> {
-        PollTimer { machine, since_us: machine.run.world().clock_us() }
+        PollTimer { machine, since_us: machine.run.clock().clock_us() }
     }
 
     fn elapsed_ms(self) -> u64 {
-        self.machine.run.world().clock_us().saturating_sub(self.since_us) / 1000
+        self.machine.run.clock().clock_us().saturating_sub(self.since_us) / 1000
     }
 
     /// Whether the time of so many looks has passed.
@@ -32,10 +32,10 @@ impl<'a> PollTimer<'a> {
 
     /// Tells how far the job is and pauses: for a look at most, and less while the wait is young.
     pub async fn pause(self, percent: u8, text: &str) -> Result<(), JobError> {
-        let (world, look_ms) =
-            (self.machine.run.world(), self.machine.device.entry.poll_interval_ms());
+        let world = self.machine.run.world();
+        let look_ms = self.machine.device.entry.poll_interval_ms();
         world.progress(percent, text);
-        world.sleep((self.elapsed_ms() / 10).max(2000).min(look_ms)).await;
+        world.clock().sleep((self.elapsed_ms() / 10).max(2000).min(look_ms)).await;
         self.machine.ensure_not_stopped()
     }
 }

@@ -24,5 +24,5 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn history_verify(run: Run) -> Result<Value, JobError> {
-    run.world().verify_history().await
+    run.history().verify_history().await
 }

@@ -6,6 +6,7 @@ use super::question::{DEFAULT_US, Question, WhatHappened};
 use super::reader::Coverage;
 use crate::JobError;
 use std::collections::BTreeSet;
+use tiebeam_core::member::NodeState;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::{self, Compared, UNCHANGED, touches};
@@ -16,10 +17,10 @@ const CHANGED_MAX: usize = 20;
 
 pub(super) fn answer(question: &Question<'_>, id: &str) -> Result<WhatHappened, JobError> {
     let world = question.run.world();
-    let found = world.job(id)?.filter(|seen| question.sees(seen));
+    let found = world.history().job(id)?.filter(|seen| question.sees(seen));
     let job = found.ok_or_else(|| JobError::failed(format!("there is no job {id}")))?;
     let has_failed = job.outcome.is_some_and(|outcome| outcome != Outcome::Ok);
-    let worked = if has_failed { world.last_success(&job)? } else { None };
+    let worked = if has_failed { world.history().last_success(&job)? } else { None };
     let worked = worked.filter(|seen| question.sees(seen));
     let begun = job.stages.submitted.unwrap_or(job.at());
     let from = worked.as_ref().map_or(Time(begun.0 - DEFAULT_US), Seen::at);
@@ -91,7 +92,7 @@ fn awaited(question: &Question<'_>, job: &Seen) -> Result<Vec<String>, JobError>
     let mut sentences = Vec::new();
     for node in open.map(|command| command.node).collect::<BTreeSet<u32>>() {
         let name = name_of(&question.names, node);
-        if question.run.world().node_state(node) != "offline" {
+        if question.run.cluster().node_state(node) != NodeState::Offline {
             sentences.push(format!("It waits for its command on {name}."));
             continue;
         }

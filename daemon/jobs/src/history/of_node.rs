@@ -4,6 +4,7 @@ use super::period::{Listing, Period};
 use super::question::{Question, WhatHappened};
 use super::reader::{Coverage, RecordQuery};
 use crate::JobError;
+use tiebeam_core::member::NodeState;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::{author, incidents_of_node};
 use tiebeam_proto::timeline::outages::outages;
@@ -95,7 +96,9 @@ fn without_outage(question: &Question<'_>, node: u32, coverage: Coverage) -> Str
         _ if coverage != Coverage::Whole => {
             format!("The records that were read have no outage of {name}.")
         }
-        _ if question.until.is_none() && question.run.world().node_state(node) == "offline" => {
+        _ if question.until.is_none()
+            && question.run.cluster().node_state(node) == NodeState::Offline =>
+        {
             format!("{name} does not answer now.")
         }
         Some(added) if added > question.from() => {

@@ -114,7 +114,7 @@ impl<'a> Changes<'a> {
             return Ok(vec![without_change(question, path, coverage)]);
         };
         let config = match last.result.result_revision.filter(|_| question.until.is_some()) {
-            Some(revision) => question.run.world().tree_at(revision)?,
+            Some(revision) => question.run.history().tree_at(revision)?,
             None => question.state.config.clone(),
         };
         let value = config.value(path).map(|value| shown(&value));

@@ -148,7 +148,7 @@ impl Collector<'_> {
         self.kept.sort_by_key(|(index, _)| *index);
         self.kept.dedup_by_key(|(index, _)| *index);
 
-        let mut placed = in_order(self.kept, question.run.world().clock_error_us());
+        let mut placed = in_order(self.kept, question.run.clock().clock_error_us());
         placed.retain(|one| (self.since..=self.until).contains(&one.time));
         placed.retain(|one| question.sees(&one.seen));
         for one in &placed {

@@ -45,7 +45,7 @@ pub(super) struct WhatHappened {
 impl<'a> Question<'a> {
     pub fn new(run: &'a Run, history: &'a dyn HistoryReader) -> Question<'a> {
         let time = |name: &str| run.text(name).and_then(Time::parse);
-        let now = Time(run.world().now().0 - run.world().clock_error_us());
+        let now = Time(run.clock().now().0 - run.clock().clock_error_us());
         let limit = run.int("limit").and_then(|limit| usize::try_from(limit).ok());
         Question {
             run,

@@ -26,8 +26,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn clock_accept(run: Run) -> Result<Value, JobError> {
-    let (node, _) = run.world().master();
-    let Some(off_us) = run.world().clock_off_us() else {
+    let (node, _) = run.cluster().master();
+    let Some(off_us) = run.clock().clock_off_us() else {
         let text = format!("the wall clock of the master, node {node}, is not suspect");
         return Err(JobError::Failed(text));
     };

@@ -70,7 +70,7 @@ async fn debug_collect(run: Run) -> Result<Value, JobError> {
         to: time("end_date"),
         timeout_s: run.int("timeout").and_then(|s| u64::try_from(s).ok()).unwrap_or(TIMEOUT_S),
     };
-    let found = run.world().collect_debug(request).await?;
+    let found = run.cluster().collect_debug(request).await?;
     let why = |node: &u32| found.failed.iter().find(|(one, _)| one == node).map(|(_, why)| why);
     let ends: Map<String, Value> = nodes
         .iter()
@@ -78,7 +78,7 @@ async fn debug_collect(run: Run) -> Result<Value, JobError> {
         .collect();
     let output = json!({
         "file": found.file,
-        "node": run.world().master().0,
+        "node": run.master(),
         "bytes": found.bytes,
         "nodes": ends,
     });

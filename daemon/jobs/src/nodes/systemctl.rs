@@ -166,7 +166,7 @@ async fn settled(run: &Run, node: u32, service: &str, begun: NodeResult) -> Node
     if begun.outcome != Outcome::Ok || begun.output["active"] == "inactive" || settle_s == 0 {
         return begun;
     }
-    run.world().sleep(settle_s.saturating_mul(1_000)).await;
+    run.clock().sleep(settle_s.saturating_mul(1_000)).await;
     let restarts = |end: &NodeResult| end.output["restarts"].as_i64();
     let mut after = still_up(look_at(run, "settled", node, service).await, service);
     if after.outcome == Outcome::Ok && restarts(&after) > restarts(&begun) {

@@ -108,13 +108,15 @@ pub(crate) static REMOVE: Job = Job {
     run: |run| {
         Box::pin(async move {
             let (name, _) = named(&run.state(), run.params())?;
-            run.remove(&path(&[SECTION, &name])).and(Ok(Value::Null))
+            run.remove(&path(&[SECTION, &name]))?;
+            Ok(Value::Null)
         })
     },
 };
 
 fn named(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
-    let (volumes, name) = (Registry::of(&state.config).volumes, params::text(params, NAME));
+    let volumes = Registry::of(&state.config).volumes;
+    let name = params::text(params, NAME);
     let Some(id) = params.get(ID) else {
         return Ok((name.to_owned(), find(&volumes, (NAME, "remote volume"), name)?.clone()));
     };
@@ -136,15 +138,13 @@ fn is_url_of(kind: &str, url: &str) -> bool {
 
 fn new(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
     let Registry { volumes, credentials, .. } = Registry::of(&state.config);
-    let (text, has) = (
-        |name: &str| Some(params.get(name)?.as_str()?.to_owned()),
-        |name| params.contains_key(name),
-    );
+    let text = |name: &str| Some(params.get(name)?.as_str()?.to_owned());
+    let has = |name| params.contains_key(name);
     let next = volumes.values().map(|volume| volume.id + 1).max().unwrap_or(FIRST_ID);
     let id = params.get(ID).and_then(|id| id.as_u64()?.try_into().ok()).unwrap_or(next);
     let name = text(NAME).unwrap_or_else(|| format!("r{:04}", id - FIRST_ID));
-    let (kind, url) =
-        (params::text(params, "vol_type").to_owned(), params::text(params, "url").to_owned());
+    let kind = params::text(params, "vol_type").to_owned();
+    let url = params::text(params, "url").to_owned();
     let own = has("username").then(|| format!("volume-{name:.56}"));
     check_name(NAME, &name)?;
     text("credential")

@@ -1,20 +1,23 @@
 //! A world that does what it was told: commands by a script, history by hand.
 
+use crate::CommandRequest;
 use crate::error::JobError;
 use crate::reader::{
     ChangeQuery, Coverage, FoundRecord, HistoryReader, Reading, RecordQuery, Visitor,
 };
+use crate::world::stub;
 use crate::world::{
     CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
     SealedSecret,
 };
-use crate::{CommandRequest, World};
+use crate::world::{Clock, Cluster, Devices, History, Secrets};
 use futures_util::future::{BoxFuture, ready};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
+use tiebeam_core::member::NodeState;
 use tiebeam_core::{Path, State, Tree};
 use tiebeam_devices::cell::CheckFailureKind;
 use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, SurveyResult};
@@ -119,122 +122,29 @@ impl HistoryReader for FakeWorld {
     }
 }
 
-impl World for FakeWorld {
-    fn master(&self) -> (u32, u64) {
-        (self.master.load(Relaxed).max(11), 7)
+impl stub::StubWorld for FakeWorld {
+    fn clock(&self) -> &dyn Clock {
+        self
     }
 
-    fn now(&self) -> Time {
-        Time(1_800_000_000_000_000)
+    fn secrets(&self) -> &dyn Secrets {
+        self
     }
 
-    fn survey(&self, _: u32, survey: Survey) -> BoxFuture<'static, SurveyResult> {
-        self.clock_s.fetch_add(1, Relaxed);
-        if survey.question == SurveyKind::Machine {
-            return Box::pin(ready(Ok(BTreeMap::new())));
-        }
-        let next = self.findings.lock().unwrap().pop_front();
-        let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
-        Box::pin(ready(
-            found.ok_or_else(|| CheckFailureKind::Failed.because("nothing is scripted")),
-        ))
+    fn history(&self) -> &dyn History {
+        self
+    }
+
+    fn cluster(&self) -> &dyn Cluster {
+        self
+    }
+
+    fn devices(&self) -> &dyn Devices {
+        self
     }
 
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
         self.own_job.lock().unwrap().clone()
-    }
-
-    fn clock_us(&self) -> u64 {
-        u64::from(self.clock_s.load(Relaxed)) * 1_000_000
-    }
-
-    fn clock_off_us(&self) -> Option<i64> {
-        *self.clock_off_us.lock().unwrap()
-    }
-
-    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
-        Box::pin(ready(Ok(format!("$argon2id${}", hex(&password)))))
-    }
-
-    fn check_ready_hash(&self, hash: &str) -> Result<(), JobError> {
-        let known = ["$argon2id$", "$5$", "$6$"].iter().any(|prefix| hash.starts_with(prefix));
-        if known { Ok(()) } else { Err(JobError::failed("this is no password hash")) }
-    }
-
-    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError> {
-        let digest = format!("sha256:{}", hex(&format!("{place} {value}")));
-        Ok(SealedSecret { text: format!("sealed {}", hex(&value.to_string())), digest })
-    }
-
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
-        let hash = hex(&format!("{purpose} of {subject}"));
-        DerivedSecret { hash, nonce: "nonce".to_owned() }
-    }
-
-    fn first_job_of(&self, _: &str) -> u64 {
-        0
-    }
-
-    fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
-        let history = self.history.lock().unwrap();
-        Ok(history.get(&revision).and_then(|(record, _)| record.clone()))
-    }
-
-    fn tree_at(&self, revision: u64) -> Result<Tree, JobError> {
-        let history = self.history.lock().unwrap();
-        let kept = history.get(&revision).map(|(_, tree)| tree.clone());
-        kept.ok_or_else(|| JobError::failed("the revision is not kept"))
-    }
-
-    fn node_facts(&self, node: u32) -> Value {
-        json!({"version": "0.1.0", "applied": 100 + node})
-    }
-
-    fn node_state(&self, node: u32) -> &'static str {
-        let away = node == 13 && !self.all_online.load(Relaxed);
-        let away = away || self.offline.lock().unwrap().contains(&node);
-        if away { "offline" } else { "online" }
-    }
-
-    fn node_booted(&self, node: u32) -> Option<String> {
-        (node == 11).then(|| "2026-11-20T04:05:06.000000Z".to_owned())
-    }
-
-    fn health(&self) -> Value {
-        json!({"ok": true})
-    }
-
-    fn wait_published(&self, node: u32, _: u64, _: u64) -> BoxFuture<'static, bool> {
-        Box::pin(ready(!self.silent.lock().unwrap().contains(&node)))
-    }
-
-    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
-        if offer.names != ["127.0.0.11", "127.0.0.12", "127.0.0.13"] {
-            return Err(JobError::Failed(format!("the names are {:?}", offer.names)));
-        }
-        let warnings = vec!["it expires soon".to_owned()];
-        let chain = offer.cert.clone();
-        Ok(CheckedCertificate { facts: json!({"subject": "CN=x"}), warnings, chain })
-    }
-
-    fn certificates(&self) -> Value {
-        json!({"clients": {"subject": "CN=x"}})
-    }
-
-    fn read_history(&self, reading: Reading) -> BoxFuture<'static, Result<Value, JobError>> {
-        Box::pin(ready(reading(self)))
-    }
-
-    fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
-        Ok(None)
-    }
-
-    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
-        Ok(None)
-    }
-
-    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
-        Box::pin(ready(Ok(json!({"records": 3}))))
     }
 
     fn command(
@@ -274,16 +184,30 @@ impl World for FakeWorld {
         Box::pin(ready(ended.map(|outcome| Arc::new(super::cluster::part(&id, outcome)))))
     }
 
-    fn ca_fingerprint(&self) -> Result<String, JobError> {
-        Ok(hex("authority"))
-    }
-
     fn latest_state(&self) -> Arc<State> {
         self.newest.lock().unwrap().clone()
     }
 
-    fn caught_up(&self, node: u32) -> bool {
-        !self.silent.lock().unwrap().contains(&node)
+    fn submitted_to(&self) -> u32 {
+        11
+    }
+
+    fn progress(&self, percent: u8, _: &str) {
+        assert!(percent <= 100);
+    }
+}
+
+impl stub::StubClock for FakeWorld {
+    fn now(&self) -> Time {
+        Time(1_800_000_000_000_000)
+    }
+
+    fn clock_us(&self) -> u64 {
+        u64::from(self.clock_s.load(Relaxed)) * 1_000_000
+    }
+
+    fn clock_off_us(&self) -> Option<i64> {
+        *self.clock_off_us.lock().unwrap()
     }
 
     fn sleep(&self, _: u64) -> BoxFuture<'static, ()> {
@@ -291,9 +215,104 @@ impl World for FakeWorld {
         self.offline.lock().unwrap().retain(|node| !late.contains(node));
         Box::pin(ready(()))
     }
+}
 
-    fn submitted_to(&self) -> u32 {
-        11
+impl stub::StubSecrets for FakeWorld {
+    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
+        Box::pin(ready(Ok(format!("$argon2id${}", hex(&password)))))
+    }
+
+    fn check_ready_hash(&self, hash: &str) -> Result<(), JobError> {
+        let known = ["$argon2id$", "$5$", "$6$"].iter().any(|prefix| hash.starts_with(prefix));
+        if known { Ok(()) } else { Err(JobError::failed("this is no password hash")) }
+    }
+
+    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+        let digest = format!("sha256:{}", hex(&format!("{place} {value}")));
+        Ok(SealedSecret { text: format!("sealed {}", hex(&value.to_string())), digest })
+    }
+
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
+        let hash = hex(&format!("{purpose} of {subject}"));
+        DerivedSecret { hash, nonce: "nonce".to_owned() }
+    }
+
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+        if offer.names != ["127.0.0.11", "127.0.0.12", "127.0.0.13"] {
+            return Err(JobError::Failed(format!("the names are {:?}", offer.names)));
+        }
+        let warnings = vec!["it expires soon".to_owned()];
+        let chain = offer.cert.clone();
+        Ok(CheckedCertificate { facts: json!({"subject": "CN=x"}), warnings, chain })
+    }
+
+    fn certificates(&self) -> Value {
+        json!({"clients": {"subject": "CN=x"}})
+    }
+
+    fn ca_fingerprint(&self) -> Result<String, JobError> {
+        Ok(hex("authority"))
+    }
+}
+
+impl stub::StubHistory for FakeWorld {
+    fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
+        let history = self.history.lock().unwrap();
+        Ok(history.get(&revision).and_then(|(record, _)| record.clone()))
+    }
+
+    fn tree_at(&self, revision: u64) -> Result<Tree, JobError> {
+        let history = self.history.lock().unwrap();
+        let kept = history.get(&revision).map(|(_, tree)| tree.clone());
+        kept.ok_or_else(|| JobError::failed("the revision is not kept"))
+    }
+
+    fn read_history(&self, reading: Reading) -> BoxFuture<'static, Result<Value, JobError>> {
+        Box::pin(ready(reading(self)))
+    }
+
+    fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
+        Ok(None)
+    }
+
+    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
+        Ok(None)
+    }
+
+    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
+        Box::pin(ready(Ok(json!({"records": 3}))))
+    }
+}
+
+impl stub::StubCluster for FakeWorld {
+    fn master(&self) -> (u32, u64) {
+        (self.master.load(Relaxed).max(11), 7)
+    }
+
+    fn node_facts(&self, node: u32) -> Value {
+        json!({"version": "0.1.0", "applied": 100 + node})
+    }
+
+    fn node_state(&self, node: u32) -> NodeState {
+        let away = node == 13 && !self.all_online.load(Relaxed);
+        let away = away || self.offline.lock().unwrap().contains(&node);
+        if away { NodeState::Offline } else { NodeState::Online }
+    }
+
+    fn node_booted(&self, node: u32) -> Option<String> {
+        (node == 11).then(|| "2026-11-20T04:05:06.000000Z".to_owned())
+    }
+
+    fn health(&self) -> Value {
+        json!({"ok": true})
+    }
+
+    fn wait_published(&self, node: u32, _: u64, _: u64) -> BoxFuture<'static, bool> {
+        Box::pin(ready(!self.silent.lock().unwrap().contains(&node)))
+    }
+
+    fn caught_up(&self, node: u32) -> bool {
+        !self.silent.lock().unwrap().contains(&node)
     }
 
     fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
@@ -311,8 +330,18 @@ impl World for FakeWorld {
         let file = format!("/debug/{:?}-{:?}", request.from.map(|t| t.0), request.to.map(|t| t.0));
         Box::pin(ready(Ok(DebugArchive { file, bytes: 7, failed })))
     }
+}
 
-    fn progress(&self, percent: u8, _: &str) {
-        assert!(percent <= 100);
+impl stub::StubDevices for FakeWorld {
+    fn survey(&self, _: u32, survey: Survey) -> BoxFuture<'static, SurveyResult> {
+        self.clock_s.fetch_add(1, Relaxed);
+        if survey.question == SurveyKind::Machine {
+            return Box::pin(ready(Ok(BTreeMap::new())));
+        }
+        let next = self.findings.lock().unwrap().pop_front();
+        let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
+        Box::pin(ready(
+            found.ok_or_else(|| CheckFailureKind::Failed.because("nothing is scripted")),
+        ))
     }
 }

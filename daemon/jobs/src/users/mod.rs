@@ -206,7 +206,7 @@ async fn hash_new(run: &Run, password: String) -> Result<String, JobError> {
         }
         _ => {}
     }
-    run.world().hash_password(password).await
+    run.secrets().hash_password(password).await
 }
 
 /// The hash of the parameter `password`: made here, or with `encode_passwd: false` given.
@@ -215,7 +215,7 @@ pub(crate) async fn password_hash(run: &Run) -> Result<String, JobError> {
     if run.flag("encode_passwd", true) {
         return hash_new(run, password).await;
     }
-    run.world().check_ready_hash(&password)?;
+    run.secrets().check_ready_hash(&password)?;
     Ok(password)
 }
 

@@ -110,6 +110,6 @@ fn one_time(run: &Run, name: &str) -> Value {
     let one_time = Some((hash, ONE_TIME_US));
     run.write(Write::Credential { user: name.to_owned(), hash: None, one_time });
     let lasts = i64::try_from(ONE_TIME_US).unwrap_or(i64::MAX);
-    let expires = Time(run.world().now().0.saturating_add(lasts));
+    let expires = Time(run.clock().now().0.saturating_add(lasts));
     json!({"one_time_secret": {"secret": "withheld"}, "expires": expires})
 }

@@ -109,7 +109,7 @@ impl<'a> DeviceHandle<'a> {
         call: &'a ActParams,
         device: &'a Device,
     ) -> Self {
-        DeviceHandle { run, registry, call, device, term: run.world().master().1 }
+        DeviceHandle { run, registry, call, device, term: run.term() }
     }
 
     /// The device's own name.
@@ -120,7 +120,7 @@ impl<'a> DeviceHandle<'a> {
     /// The job as it is now. An error ends a run that another master has overtaken: such a run must
     /// decide nothing, even if its node leads again.
     pub fn job(&self) -> Result<Arc<Job>, JobError> {
-        let job = self.run.world().own_job().filter(|_| self.run.world().master().1 == self.term);
+        let job = self.run.world().own_job().filter(|_| self.run.term() == self.term);
         job.ok_or_else(|| JobError::Indeterminate("another master goes on with the job".to_owned()))
     }
 
@@ -131,12 +131,12 @@ impl<'a> DeviceHandle<'a> {
         if let Some(Ok((outcome, text))) = gave_up {
             return Err(JobError::Partly { outcome, text, output: Value::Null });
         }
-        JobError::to_stop(&job, self.run.world().clock_us()).map_or(Ok(()), Err)
+        JobError::to_stop(&job, self.run.clock().clock_us()).map_or(Ok(()), Err)
     }
 
     /// Cluster time in seconds.
     pub fn now_s(&self) -> u64 {
-        self.run.world().clock_us() / 1_000_000
+        self.run.clock().clock_us() / 1_000_000
     }
 
     /// The time at which any run first came to this key, so a new master does not wait anew.
@@ -146,7 +146,7 @@ impl<'a> DeviceHandle<'a> {
 
     /// Waits between two looks: the longer a wait has lasted, the rarer the looks.
     pub async fn pause(&self, began_s: u64) -> Result<(), JobError> {
-        self.run.world().sleep((self.now_s().saturating_sub(began_s) * 100).clamp(500, 5000)).await;
+        self.run.clock().sleep((self.now_s().saturating_sub(began_s) * 100).clamp(500, 5000)).await;
         self.ensure_not_stopped()
     }
 
@@ -158,7 +158,11 @@ impl<'a> DeviceHandle<'a> {
     ) -> Result<T, JobError> {
         let decide = Box::pin(decide);
         self.run
-            .memoize(key, async { decide.await.and_then(|value| self.job().and(Ok(value))) })
+            .memoize(key, async {
+                let value = decide.await?;
+                self.job()?;
+                Ok(value)
+            })
             .await
     }
 
@@ -169,11 +173,13 @@ impl<'a> DeviceHandle<'a> {
         checks: &[Check],
     ) -> Result<DeviceReport, JobError> {
         let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
-        let (devices, checks) = (std::slice::from_ref(self.device), |_: &Device| checks.to_vec());
+        let devices = std::slice::from_ref(self.device);
+        let checks = |_: &Device| checks.to_vec();
         self.wait_briefly_until(|| !self.reaching().is_empty()).await;
         let found =
             Box::pin(survey::devices(self.run, self.registry, devices, &base, &checks)).await;
-        self.ensure_not_stopped().and(Ok(found.into_values().next().unwrap_or_default()))
+        self.ensure_not_stopped()?;
+        Ok(found.into_values().next().unwrap_or_default())
     }
 
     /// A look with the check `state` that some member was able to make. A look that nobody could
@@ -226,7 +232,8 @@ impl<'a> DeviceHandle<'a> {
         (step, terms): (DeviceRequest, RequestPolicy),
         choose: impl Future<Output = Result<u32, JobError>>,
     ) -> Result<RequestResult, JobError> {
-        let (job, unsent) = (self.job()?, format!("unsent-{key}"));
+        let job = self.job()?;
+        let unsent = format!("unsent-{key}");
         if let Some(Value::String(said)) = job.recorded.get(&unsent) {
             return Ok(RequestResult::without_record(Delivery::Nothing, said.clone()));
         }
@@ -265,7 +272,8 @@ impl<'a> DeviceHandle<'a> {
             words.insert("user".to_owned(), self.run.caller().to_owned());
         }
         let target = self.device.target.clone();
-        let (logins, timeout_s) = (self.registry.logins(to.credentials(&target)), to.seconds());
+        let logins = self.registry.logins(to.credentials(&target));
+        let timeout_s = to.seconds();
         let act = Some(Box::new(Act { target, logins, to, grant: None }));
         CommandRequest { key: key.to_owned(), act, timeout_s, ..CommandRequest::default() }
     }

@@ -6,6 +6,7 @@ use super::{members, preconditions};
 use crate::JobError;
 use crate::devices::survey;
 use serde::{Deserialize, Serialize};
+use tiebeam_core::member::NodeState;
 use tiebeam_devices::act::{DRAIN_MARK, DeviceRequest, DrainRequest, NOT_RESPONDING};
 use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
@@ -55,7 +56,8 @@ pub(crate) async fn slurm_state(
     machine: &DeviceHandle<'_>,
     max_age_s: u64,
 ) -> Result<SlurmNode, CheckFailure> {
-    let (entry, target) = (&machine.device.entry, &machine.device.target);
+    let entry = &machine.device.entry;
+    let target = &machine.device.target;
     entry
         .scheduler
         .ok_or_else(|| CheckFailureKind::Skipped.because("the device has no scheduler"))?;
@@ -104,7 +106,11 @@ pub(crate) async fn change(
     let mut nth = 1;
     loop {
         let actor = async {
-            Ok(if world.node_state(member) == "online" { member } else { world.master().0 })
+            Ok(if world.cluster().node_state(member) == NodeState::Online {
+                member
+            } else {
+                world.cluster().master().0
+            })
         };
         let answer = machine.send(&format!("{key}-{nth}"), (step.clone(), terms), actor).await?;
         if answer.sent == Delivery::All || nth == TRIES {
@@ -122,7 +128,8 @@ pub(crate) async fn drain(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let begin = async {
         // Nobody should wait days for a refusal that is certain now.
         machine.wait_briefly_until(|| members::check_majority(machine, &[]).is_ok()).await;
-        members::check_majority(machine, &[]).and(Ok(machine.now_s()))
+        members::check_majority(machine, &[])?;
+        Ok(machine.now_s())
     };
     let began_s = machine.memoize("draining", begin).await?;
     match change(machine, "drain", DrainRequest::Drain).await? {

@@ -7,6 +7,7 @@ use crate::{JobError, Run};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tiebeam_core::member::NodeState;
 use tiebeam_devices::cell;
 use tiebeam_devices::entry::Device;
 use tiebeam_proto::record::JobRecord;
@@ -54,11 +55,16 @@ pub(crate) fn in_order(
     call: &ActParams,
     mut devices: Vec<Device>,
 ) -> (Vec<Device>, Vec<Device>) {
-    let (world, state) = (run.world(), run.state());
+    let world = run.world();
+    let state = run.state();
     let rank = |device: &Device| {
         let node = device.entry.node.filter(|_| call.disturbs())?;
         let votes = state.members.get(&node)?.voter;
-        Some((node == world.master().0, votes, world.node_state(node) == "online"))
+        Some((
+            node == world.cluster().master().0,
+            votes,
+            world.cluster().node_state(node) == NodeState::Online,
+        ))
     };
     devices.sort_by_cached_key(|device| (rank(device), natural::key(&device.target.name)));
     devices.into_iter().partition(|device| rank(device).is_none())
@@ -100,7 +106,8 @@ impl<'a> Fleet<'a> {
     async fn work(&mut self, names: &'a [String], at_once: usize) -> Result<(), JobError> {
         // What an earlier master began comes first, so that those failures count at once.
         let (begun, new): (Vec<_>, Vec<_>) = names.iter().partition(|name| self.was_begun(name));
-        let (mut live, mut new) = (FuturesUnordered::new(), new.into_iter());
+        let mut live = FuturesUnordered::new();
+        let mut new = new.into_iter();
         for name in begun {
             let ended = self.run.world().recorded(&end_key(name)).is_some();
             let part = part(self.run, self.call, name);
@@ -114,7 +121,9 @@ impl<'a> Fleet<'a> {
             {
                 live.push(part(self.run, self.call, name));
             }
-            let (count, done, failed) = (self.count, self.ends.len(), self.failures());
+            let count = self.count;
+            let done = self.ends.len();
+            let failed = self.failures();
             let text = format!("{} of {count} at work; {done} done, {failed} failed", live.len());
             self.run.progress(done, count, &text);
             let Some(end) = live.next().await else { return Ok(()) };
@@ -189,13 +198,14 @@ async fn part<'a>(
         deadline_s: LONGEST_S,
         child_options: ChildOptions::default(),
     };
-    let (term, world) = (run.world().master().1, run.world());
+    let term = run.term();
+    let world = run.world();
     let end = async {
         world.record(&begun_key(name), Value::Null).await?;
         match world.run_child(part).await {
             Ok(record) => Ok(ChildResult::of(name, &record)),
             // The part may run all the same, and the next master finds it.
-            Err(error) if world.master().1 != term => Err(error),
+            Err(error) if run.term() != term => Err(error),
             Err(error) => {
                 let output = json!({"result": error.outcome().name(), "error": error.to_string()});
                 Ok(ChildResult { outcome: error.outcome(), output, warnings: Vec::new() })

@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::lock::Lock;
+use tiebeam_core::member::NodeState;
 use tiebeam_devices::address::Address;
 use tiebeam_devices::entry::Device;
 use tiebeam_devices::probe_protocol::DeviceReport;
@@ -25,11 +26,12 @@ pub(crate) fn at_stake(machine: &DeviceHandle<'_>) -> Option<u32> {
 
 /// Declines a member whose entry does not say so: a forgotten field must not cost the majority.
 pub(crate) fn check_named(machine: &DeviceHandle<'_>, seen: &DeviceReport) -> Result<(), JobError> {
-    let (state, named) = (machine.run.world().latest_state(), machine.device.entry.node);
+    let state = machine.run.world().latest_state();
+    let named = machine.device.entry.node;
     for node in state.members.keys().filter(|node| Some(**node) != named && machine.call.disturbs())
     {
         let member = state.config.value(&State::node_path(*node)).unwrap_or_default();
-        let facts = machine.run.world().node_facts(*node);
+        let facts = machine.run.cluster().node_facts(*node);
         if let Some(sign) = sign_of(machine.device, seen, &member, &facts["machine"]) {
             return Err(JobError::Declined(format!(
                 "by its {sign} it is a member of this cluster; run device_set with `node: {node}`"
@@ -67,15 +69,17 @@ pub(crate) fn check_majority(machine: &DeviceHandle<'_>, gone: &[u32]) -> Result
     let state = world.latest_state();
     let voters: Vec<u32> = state.voters().map(|(node, _)| node).collect();
     let Some(own) = at_stake(machine).filter(|node| voters.contains(node)) else { return Ok(()) };
-    let unsure = state.acts.values().flatten().filter_map(|act| act.endangers(world.clock_us()));
+    let unsure =
+        state.acts.values().flatten().filter_map(|act| act.endangers(world.clock().clock_us()));
     let unsure = BTreeSet::from_iter(unsure.filter(|node| *node != own));
     let stays = |node: &&u32| {
         **node != own
             && !gone.contains(node)
             && !unsure.contains(node)
-            && world.node_state(**node) == "online"
+            && world.cluster().node_state(**node) == NodeState::Online
     };
-    let (left, answer) = (voters.len() - 1, voters.iter().filter(stays).count());
+    let left = voters.len() - 1;
+    let answer = voters.iter().filter(stays).count();
     if answer > voters.len() / 2 {
         return Ok(());
     }
@@ -90,13 +94,14 @@ pub(crate) fn check_majority(machine: &DeviceHandle<'_>, gone: &[u32]) -> Result
 
 /// As [`check_majority`], but only voters count that speak from now on.
 pub(crate) async fn confirm_majority(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    let (world, since_us) = (machine.run.world(), machine.run.world().clock_us());
+    let world = machine.run.world();
+    let since_us = machine.run.clock().clock_us();
     let check = || {
         let state = world.latest_state();
         let voters = state.voters().map(|(node, _)| node);
         check_majority(
             machine,
-            &Vec::from_iter(voters.filter(|node| !world.seen_since(*node, since_us))),
+            &Vec::from_iter(voters.filter(|node| !world.cluster().seen_since(*node, since_us))),
         )
     };
     machine.wait_briefly_until(|| check().is_ok()).await;
@@ -108,7 +113,9 @@ pub(crate) async fn take_turn(machine: &DeviceHandle<'_>) -> Result<(), JobError
     if at_stake(machine).is_none() {
         return Ok(());
     }
-    let (world, lock, began_s) = (machine.run.world(), [Lock::write("nodes")], machine.now_s());
+    let world = machine.run.world();
+    let lock = [Lock::write("nodes")];
+    let began_s = machine.now_s();
     while !machine.job()?.locks.contains(&lock[0]) {
         // A job of the feature level before cannot take a lock on its way.
         if machine.now_s() >= began_s + TURN_S || machine.job()?.aim().is_none() {
@@ -127,8 +134,8 @@ pub(crate) async fn take_turn(machine: &DeviceHandle<'_>) -> Result<(), JobError
 /// Hands the master's place over if the device has it.
 pub(crate) async fn step_down(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let world = machine.run.world();
-    if at_stake(machine) == Some(world.master().0) {
-        world.transfer_leadership(&[]).await?;
+    if at_stake(machine) == Some(world.cluster().master().0) {
+        world.cluster().transfer_leadership(&[]).await?;
         return Err(JobError::Indeterminate("the job goes on on the new master".to_owned()));
     }
     Ok(())
@@ -138,9 +145,10 @@ pub(crate) async fn step_down(machine: &DeviceHandle<'_>) -> Result<(), JobError
 pub(crate) async fn await_member_state(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let has_acted = machine.job()?.has_acted();
     let Some(node) = at_stake(machine).filter(|_| has_acted) else { return Ok(()) };
-    let (world, is_off) = (machine.run.world(), matches!(machine.call.verb, Verb::Switch(_)));
-    let is_settled = || match world.node_state(node) {
-        "online" => !is_off && world.caught_up(node),
+    let world = machine.run.world();
+    let is_off = matches!(machine.call.verb, Verb::Switch(_));
+    let is_settled = || match world.cluster().node_state(node) {
+        NodeState::Online => !is_off && world.cluster().caught_up(node),
         _ => is_off,
     };
     let began_s = machine.mark("settling").await?;

@@ -30,7 +30,8 @@ use tiebeam_proto::Outcome;
 
 /// The function of all three jobs.
 pub(crate) async fn run(run: Run) -> Result<Value, JobError> {
-    let (state, call) = (run.state(), ActParams::read(run.params())?);
+    let state = run.state();
+    let call = ActParams::read(run.params())?;
     let chosen = || device_params::devices(&rights::visible(&state, run.principal()), run.params());
     if run.is_preview() {
         return preview::of(&run, &call, chosen()?).await;
@@ -54,7 +55,8 @@ pub(crate) async fn run(run: Run) -> Result<Value, JobError> {
         let word = ended.as_ref().err().and_then(JobError::output).and_then(Value::as_str);
         told["result"] = json!(word.unwrap_or(outcome.name()));
     }
-    let (name, output) = (machine.name(), json!({machine.name(): told}));
+    let name = machine.name();
+    let output = json!({machine.name(): told});
     let Err(error) = ended else { return Ok(output) };
     Err(JobError::Partly { outcome, text: format!("{name}: {error}"), output })
 }

@@ -101,7 +101,8 @@ impl ActParams {
         if params.contains_key("drain_s") && !params::flag(params, "drain") {
             return Err(RpcError::invalid("drain_s", "give `drain: true`, too"));
         }
-        let (to, program) = (params::text(params, "to"), params::text(params, "program"));
+        let to = params::text(params, "to");
+        let program = params::text(params, "program");
         let (job, word, verb) = if params.contains_key("to") {
             let wrong = || RpcError::invalid("to", "give on, off, soft_off, reset or cycle");
             ("device_power", to, Verb::of_power(to).ok_or_else(wrong)?)
@@ -209,7 +210,8 @@ pub(crate) fn scope(
 }
 
 fn state_check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
-    let (registry, call) = (rights::visible(state, caller), ActParams::read(params)?);
+    let registry = rights::visible(state, caller);
+    let call = ActParams::read(params)?;
     let devices = params::devices(&registry, params)?;
     if devices.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));

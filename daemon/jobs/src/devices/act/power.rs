@@ -82,7 +82,7 @@ async fn watch(
         let mut seen = machine.poll(SurveyKind::Checks, &[Check::Power]).await?;
         if *seen.value(&Check::Power) == to.as_str() || machine.now_s() >= began_s + wait_s {
             let power = seen.cells.remove(&Check::Power).unwrap_or(Ok(Value::Null));
-            return Ok((machine.run.world().master().0, power));
+            return Ok((machine.run.master(), power));
         }
         machine.pause(began_s).await?;
     }

@@ -31,8 +31,8 @@ pub(crate) fn decline_if(why: Option<String>) -> Result<(), JobError> {
 /// Why a device is not restarted once more.
 pub(crate) fn too_often(state: &State, device: &Device, clock_us: u64) -> Option<String> {
     let acts = state.acts_on(&device.target.name).iter();
-    let (count, most) =
-        (acts.filter(|act| act.counts_today(clock_us)).count(), device.entry.per_day());
+    let count = acts.filter(|act| act.counts_today(clock_us)).count();
+    let most = device.entry.per_day();
     (count >= most)
         .then(|| format!("it was restarted {count} times within a day; per_day is {most}"))
 }
@@ -58,11 +58,12 @@ pub(crate) async fn admit(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
 
 /// The rules at the beginning. Returns what the BMC said.
 pub(crate) async fn check(machine: &DeviceHandle<'_>) -> Result<System, JobError> {
-    let (call, world) = (machine.call, machine.run.world());
+    let call = machine.call;
+    let world = machine.run.world();
     check_hold(machine)?;
     call.check_reason(machine.job()?.record.reason.as_deref())?;
     if call.restarts() && !call.is_forced {
-        let why = too_often(&world.latest_state(), machine.device, world.clock_us());
+        let why = too_often(&world.latest_state(), machine.device, world.clock().clock_us());
         decline_if(why.map(|why| format!("{why}. `force` with a reason passes that")))?;
     }
     let system = identify(machine).await?;
@@ -75,7 +76,8 @@ pub(crate) fn check_hold(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
     let is_gone = state.config.at(&["devices", machine.name()]).is_none();
     decline_if(is_gone.then(|| "it is not registered any more".to_owned()))?;
-    let (job, hold) = (machine.job()?, Hold::on(&state.config, machine.name()));
+    let job = machine.job()?;
+    let hold = Hold::on(&state.config, machine.name());
     let whole = job.record.part_of().map(|(whole, _)| whole);
     decline_if(
         hold.filter(|hold| !hold.admits(machine.run.caller(), whole))
@@ -85,7 +87,8 @@ pub(crate) fn check_hold(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
 
 /// The device may have left the permit's group while the job waited. Apply checks all else.
 pub(crate) fn check_permit(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    let (state, caller) = (machine.run.world().latest_state(), machine.run.principal());
+    let state = machine.run.world().latest_state();
+    let caller = machine.run.principal();
     if state.is_issuer(caller.user) || machine.job()?.has_acted() {
         return Ok(());
     }
@@ -153,7 +156,9 @@ async fn identify(machine: &DeviceHandle<'_>) -> Result<System, JobError> {
 /// `up_s` is the reason for the restart.
 pub(crate) async fn wait_for_bmc(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let began_s = machine.now_s();
-    let (mut step, mut moved_s, mut task) = (None, began_s, None);
+    let mut step = None;
+    let mut moved_s = began_s;
+    let mut task = None;
     loop {
         let System { starting, updating, has_told_tasks, .. } = identify(machine).await?;
         // A BMC often falls silent while it writes.
@@ -187,9 +192,8 @@ pub(crate) async fn gate(machine: &DeviceHandle<'_>) -> Result<u32, JobError> {
     }
     let actor = machine.sending_member().await?;
     // Nothing waits between these checks and the intent.
-    machine
-        .ensure_not_stopped()
-        .and(check_hold(machine))
-        .and(members::check_majority(machine, &[]))
-        .and(Ok(actor))
+    machine.ensure_not_stopped()?;
+    check_hold(machine)?;
+    members::check_majority(machine, &[])?;
+    Ok(actor)
 }

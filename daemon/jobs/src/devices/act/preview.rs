@@ -21,7 +21,9 @@ pub(super) async fn of(
     let (others, last) = fleet::in_order(run, call, devices);
     let machines =
         others.iter().chain(&last).map(|one| DeviceHandle::new(run, &registry, call, one));
-    let (machines, mut lines, mut gone) = (Vec::from_iter(machines), Map::new(), Vec::new());
+    let machines = Vec::from_iter(machines);
+    let mut lines = Map::new();
+    let mut gone = Vec::new();
     for machines in machines.chunks(fleet::AT_ONCE_MAX) {
         let mut asked = Vec::new();
         for machine in machines {

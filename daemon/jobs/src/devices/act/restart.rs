@@ -121,7 +121,8 @@ impl Climb<'_> {
         }
         let expires_us = machine.job()?.command(&key).map_or(0, |command| command.deadline_us);
         let began_s = (expires_us / 1_000_000).saturating_sub(step.seconds());
-        let (rung, before) = (rung.clone(), self.seen.clone());
+        let rung = rung.clone();
+        let before = self.seen.clone();
         let attempt = Attempt { rung, key, before, step, sent: answer.sent, began_s };
         let (verdict, seen, at_s) = self.follow(&attempt).await?;
         let entry = &machine.device.entry;
@@ -150,7 +151,8 @@ impl Climb<'_> {
 
     /// Watches the machine, and gives it the power back that a cycle has not given back.
     async fn follow(&mut self, attempt: &Attempt) -> Result<Watched, JobError> {
-        let (machine, key) = (self.machine, &attempt.key);
+        let machine = self.machine;
+        let key = &attempt.key;
         let DeviceRequest::Cycle { feeds, .. } = &attempt.step else {
             return attempt.watch(machine, 1).await;
         };
@@ -192,7 +194,7 @@ impl Climb<'_> {
             program,
             words: [("error".to_owned(), error.to_owned())].into(),
         };
-        let master = async { Ok(machine.run.world().master().0) };
+        let master = async { Ok(machine.run.master()) };
         let answer = machine.send("tell", (step, ASIDE), master).await?;
         self.note(&Rung::Tell, if answer.sent == Delivery::All { "done" } else { &answer.said });
         Ok(())

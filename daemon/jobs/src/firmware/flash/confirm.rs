@@ -91,8 +91,12 @@ fn check_member(operation: &Operation<'_>, away: PollTimer<'_>, why: &str) -> Re
 }
 
 async fn read(operation: &Operation<'_>, may_revive: bool) -> Result<Read, JobError> {
-    let (wait, mut powered, mut away) = (operation.wait(), operation.wait(), operation.wait());
-    let (mut last, mut agreeing, mut steady) = (None, 0, operation.wait());
+    let wait = operation.wait();
+    let mut powered = operation.wait();
+    let mut away = operation.wait();
+    let mut last = None;
+    let mut agreeing = 0;
+    let mut steady = operation.wait();
     // The BMC may forget the task before the version is certain.
     let mut own = None;
     loop {

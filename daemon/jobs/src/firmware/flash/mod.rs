@@ -15,6 +15,7 @@ pub use preflight::first_poll;
 use super::options::{self, CALL};
 use super::references;
 use crate::devices::act::device_handle::{Delivery, DeviceHandle, GAVE_UP, RESTORING};
+use crate::firmware::row_result::RowResult;
 use crate::{JobError, Run};
 use operation::Operation;
 use serde_json::{Value, json};
@@ -37,7 +38,7 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
         let before = machine.memoize("before", preflight::preflight(&machine, &image)).await?;
         output["from"] = json!(before.item.version);
         if image.is_run_by(&before.item.version) && !run.flag("same", false) {
-            return Ok("already");
+            return Ok(RowResult::Already);
         }
         let mut operation = Operation::new(&machine, &image, before, ends_s);
         let ended = match Box::pin(steps(&mut operation)).await {
@@ -46,7 +47,7 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
         };
         (output["task"], output["attempts"]) = (json!(operation.task), json!(operation.attempts));
         output["to"] = json!(ended?);
-        Ok("updated")
+        Ok(RowResult::Updated)
     };
     let error: JobError = match ended.await {
         Ok(result) => {
@@ -56,11 +57,11 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
         Err(error) => error,
     };
     let (outcome, result) = match (error.outcome(), machine.job()?.has_acted()) {
-        (Outcome::Indeterminate, true) => (Outcome::Indeterminate, "unknown"),
-        (_, true) => (Outcome::Failed, "failed"),
-        (stop @ (Outcome::Cancelled | Outcome::Timeout), _) => (stop, "not_run"),
-        (Outcome::Conflict, _) => (Outcome::Conflict, "declined"),
-        _ => (Outcome::Declined, "declined"),
+        (Outcome::Indeterminate, true) => (Outcome::Indeterminate, RowResult::Unknown),
+        (_, true) => (Outcome::Failed, RowResult::Failed),
+        (stop @ (Outcome::Cancelled | Outcome::Timeout), _) => (stop, RowResult::NotRun),
+        (Outcome::Conflict, _) => (Outcome::Conflict, RowResult::Declined),
+        _ => (Outcome::Declined, RowResult::Declined),
     };
     output["result"] = json!(result);
     Err(JobError::Partly { outcome, text: error.to_string(), output })
@@ -93,7 +94,8 @@ async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, 
     let (_, why): (Outcome, String) =
         machine.memoize(GAVE_UP, async { Ok((error.outcome(), error.to_string())) }).await?;
     let why = if operation.may_be_off { format!("{why}; it may be left off") } else { why };
-    let (mut said, mut is_staged) = ("it named no task".to_owned(), operation.is_staged);
+    let mut said = "it named no task".to_owned();
+    let mut is_staged = operation.is_staged;
     if let Some(task) =
         operation.task.clone().filter(|_| operation.is_staged || is_stopped && !operation.was_down)
     {

@@ -66,7 +66,9 @@ impl<'a> Operation<'a> {
         before: Preflight,
         ends_s: u64,
     ) -> Self {
-        let (may_write, is_staged, was_down) = (false, false, false);
+        let may_write = false;
+        let is_staged = false;
+        let was_down = false;
         Operation {
             machine,
             image,
@@ -99,7 +101,8 @@ impl<'a> Operation<'a> {
             return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
         }
         // A master that dies takes the cluster time since its last entry along.
-        let (run, now_s) = (self.machine.run, self.machine.now_s());
+        let run = self.machine.run;
+        let now_s = self.machine.now_s();
         if now_s > run.world().latest_state().clock_us / 1_000_000 + limit_s(run.params()) / 16 {
             self.machine.mark(&format!("alive-{now_s}")).await?;
         }
@@ -127,10 +130,9 @@ impl<'a> Operation<'a> {
             members::take_turn(self.machine).await?;
         }
         let actor = self.machine.sending_member().await?;
-        self.machine
-            .ensure_not_stopped()
-            .and(preconditions::check_hold(self.machine))
-            .and(Ok(actor))
+        self.machine.ensure_not_stopped()?;
+        preconditions::check_hold(self.machine)?;
+        Ok(actor)
     }
 
     /// The BMC's new pin, if the job has taken one.
@@ -158,13 +160,17 @@ impl<'a> Operation<'a> {
 
     /// The next look that the BMC answers.
     pub async fn poll(&self) -> Result<FirmwareStatus, JobError> {
-        let (DeviceHandle { run, registry, call, device, .. }, wait) = (self.machine, self.wait());
+        let DeviceHandle { run, registry, call, device, .. } = self.machine;
+        let wait = self.wait();
         let mut denied = None;
         loop {
             let pinned = self.with_pin(self.new_pin().or(device.target.pins.bmc.clone()));
             let machine = DeviceHandle::new(run, registry, call, &pinned);
             let mut miss = match inventory::one(&machine, Depth::Watch(self.task.clone())).await? {
-                Ok(seen) => return self.keep_pin().await.and(Ok(seen)),
+                Ok(seen) => {
+                    self.keep_pin().await?;
+                    return Ok(seen);
+                }
                 Err(miss) => miss,
             };
             if miss.fault == CheckFailureKind::Changed && self.may_repin() {
@@ -192,8 +198,8 @@ impl<'a> Operation<'a> {
 
     /// Takes the BMC's new key if the same machine answers, or says why not.
     async fn repin(&self) -> Result<Option<CheckFailure>, JobError> {
-        let (DeviceHandle { run, registry, call, device, .. }, mut unpinned) =
-            (self.machine, self.with_pin(None));
+        let DeviceHandle { run, registry, call, device, .. } = self.machine;
+        let mut unpinned = self.with_pin(None);
         unpinned.target.ssh = None;
         let found = DeviceHandle::new(run, registry, call, &unpinned)
             .poll(SurveyKind::Trust, &[Check::Bmc])
@@ -207,11 +213,10 @@ impl<'a> Operation<'a> {
             CheckFailureKind::Changed.because("another machine answers; see device_trust")
         });
         match found.misses().next().cloned().or(stranger) {
-            None => self
-                .machine
-                .memoize(REPIN_KEY, async { Ok(found.pins.bmc.clone()) })
-                .await
-                .and(Ok(None)),
+            None => {
+                self.machine.memoize(REPIN_KEY, async { Ok(found.pins.bmc.clone()) }).await?;
+                Ok(None)
+            }
             miss => Ok(miss),
         }
     }

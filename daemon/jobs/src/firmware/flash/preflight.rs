@@ -53,7 +53,8 @@ pub async fn preflight(machine: &DeviceHandle<'_>, image: &Image) -> Result<Pref
     let item =
         find(&seen, run.text("target").unwrap_or_default()).map_err(JobError::Declined)?.clone();
     let before = Preflight { seen, item, sight: machine.status().await? };
-    let (request, runs) = (options::selection_options(run.params()), &before.item.version);
+    let request = options::selection_options(run.params());
+    let runs = &before.item.version;
     if image.is_run_by(runs) && !request.same {
         return Ok(before);
     }
@@ -71,7 +72,8 @@ pub async fn preflight(machine: &DeviceHandle<'_>, image: &Image) -> Result<Pref
     if image.restarts_host() {
         check_restart(machine, image, &before).await?;
     }
-    preconditions::check_required(machine).await.and(Ok(before))
+    preconditions::check_required(machine).await?;
+    Ok(before)
 }
 
 fn find<'a>(seen: &'a FirmwareStatus, target: &str) -> Result<&'a Item, String> {

@@ -37,7 +37,8 @@ pub async fn restart(operation: &mut Operation<'_>) -> Result<(), JobError> {
 }
 
 async fn bring_down(operation: &mut Operation<'_>) -> Result<(), JobError> {
-    let (machine, kind) = (operation.machine, operation.image.restart());
+    let machine = operation.machine;
+    let kind = operation.image.restart();
     if kind == Restart::None && operation.is_staged {
         return Err(JobError::failed(
             "the BMC asks for a restart, and the image says `restart: none`",
@@ -111,7 +112,9 @@ fn refused(what: &str, said: &str) -> JobError {
 
 /// The machine right before its restart; `None` if it needs none.
 async fn is_needed(operation: &Operation<'_>) -> Result<Option<MachineStatus>, JobError> {
-    let (image, before, wait) = (operation.image, &operation.before.sight, operation.wait());
+    let image = operation.image;
+    let before = &operation.before.sight;
+    let wait = operation.wait();
     while !wait.has_lasted_s(image.wait_s) {
         operation.pause(wait, 60, "waits before the restart (wait_s)").await?;
     }
@@ -143,7 +146,8 @@ async fn is_needed(operation: &Operation<'_>) -> Result<Option<MachineStatus>, J
                 () if is_starting && !sight.is_up() => "it is in its self-test",
                 () if sight.has_power("on") && (sight.is_up() || !before.is_up()) => {
                     let Some(why) = acts::in_use(operation.machine).await? else {
-                        return check_well(operation.machine).await.and(Ok(Some(sight)));
+                        check_well(operation.machine).await?;
+                        return Ok(Some(sight));
                     };
                     operation.pause(wait, 60, &why).await?;
                     continue;
@@ -225,7 +229,8 @@ async fn take_down(operation: &mut Operation<'_>, sight: &MachineStatus) -> Resu
             Err(refused("the restart is refused", &answer.said))
         }
         DeviceRequest::Cycle { feeds, .. } if answer.sent != Delivery::All && !feeds.is_empty() => {
-            request(operation, "feed", DeviceRequest::Feed(feeds.clone())).await.and(Ok(false))
+            request(operation, "feed", DeviceRequest::Feed(feeds.clone())).await?;
+            Ok(false)
         }
         DeviceRequest::Cycle { .. } => Ok(false),
         _ => {
@@ -270,7 +275,8 @@ fn has_client_error(answer: &RequestResult) -> bool {
 
 /// Whether this boot ends in time; without one, whether the power goes off.
 async fn goes_down(operation: &Operation<'_>, boot: Option<&String>) -> Result<bool, JobError> {
-    let (entry, wait) = (&operation.machine.device.entry, operation.wait());
+    let entry = &operation.machine.device.entry;
+    let wait = operation.wait();
     loop {
         let (is_down, most_s) = match boot {
             Some(_) => (operation.machine.status().await?.boot.as_ref() != boot, entry.down_s()),
@@ -291,9 +297,10 @@ pub async fn leave_as_found(operation: &Operation<'_>) -> Result<(), JobError> {
             let answer = request(operation, "off", DeviceRequest::Power(Power::SoftOff)).await?;
             let is_off = answer.sent != Delivery::Nothing
                 && machine.memoize("off", goes_down(operation, None)).await?;
-            is_off
-                .then_some(())
-                .ok_or_else(|| JobError::Failed(format!("it is left on ({})", answer.said)))
+            if !is_off {
+                return Err(JobError::Failed(format!("it is left on ({})", answer.said)));
+            }
+            Ok(())
         }
         false if operation.image.restarts_host() => members::await_member_state(machine).await,
         _ => Ok(()),

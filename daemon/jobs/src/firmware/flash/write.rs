@@ -42,7 +42,8 @@ struct Sending {
 
 /// Returns once the BMC has done what it does before a restart.
 pub async fn write(operation: &mut Operation<'_>) -> Result<(), JobError> {
-    let (machine, mut known) = (operation.machine, operation.before.seen.firmware.tasks.clone());
+    let machine = operation.machine;
+    let mut known = operation.before.seen.firmware.tasks.clone();
     let mut unavailable = 0;
     let mut retry_after_s = 0;
     for nth in 1.. {
@@ -110,10 +111,12 @@ async fn request(
 ) -> Result<(Update, Option<ImageOffer>), JobError> {
     let at_once = operation.is_at_once();
     let ready = get_ready(operation, attempt, retry_after_s);
-    let (machine, item) = (operation.machine, operation.before.item.path.clone());
+    let machine = operation.machine;
+    let item = operation.before.item.path.clone();
     if operation.before.seen.firmware.needs_upload {
         machine.memoize(&format!("ready-{}", attempt.nth), ready).await?;
-        let (name, target) = (machine.name(), &operation.before.item.target);
+        let name = machine.name();
+        let target = &operation.before.item.target;
         machine.run.world().progress(5, &format!("{name} {target}: a member uploads the image"));
         let upload = Upload { file: operation.image.file.clone(), item, at_once, copy: None };
         return Ok((Update::Upload(upload), None));
@@ -149,8 +152,9 @@ async fn offer(
     attempt: Attempt,
     mut servers: Vec<u32>,
 ) -> Result<ImageOffer, JobError> {
-    let (run, device, file) =
-        (operation.machine.run, operation.machine.device, &operation.image.file);
+    let run = operation.machine.run;
+    let device = operation.machine.device;
+    let file = &operation.image.file;
     servers.retain(|node| Some(*node) != device.entry.node);
     let turn = (attempt.job + u64::from(attempt.nth)) as usize % servers.len().max(1);
     servers.rotate_left(turn);
@@ -158,13 +162,13 @@ async fn offer(
         let near = survey::members(run, &device.entry.members()).unwrap_or_default();
         servers.sort_by_key(|node| !near.contains(node));
     }
-    let (bmc, mut why) =
-        (device.target.bmc.clone().unwrap_or_default(), image_replicas::NO_LISTENER.to_owned());
+    let bmc = device.target.bmc.clone().unwrap_or_default();
+    let mut why = image_replicas::NO_LISTENER.to_owned();
     for node in servers {
         match image_replicas::request(run, node, ImageRequest::Locate(bmc.address.clone())).await {
             Ok(address) => {
                 let code =
-                    format!("{:.24}", run.world().derive("image", &attempt.offer_key()).hash);
+                    format!("{:.24}", run.secrets().derive("image", &attempt.offer_key()).hash);
                 return Ok(ImageOffer { node, address, code, file: file.clone() });
             }
             Err(said) => why = format!("node {node} cannot serve it: {said}"),
@@ -176,7 +180,8 @@ async fn offer(
 impl Sending {
     /// Watches the BMC. An attempt that seems to have written nothing is closed.
     async fn follow(&self, operation: &Operation<'_>) -> Result<(Watched, AfterAttempt), JobError> {
-        let (machine, nth) = (operation.machine, self.attempt.nth);
+        let machine = operation.machine;
+        let nth = self.attempt.nth;
         let said = format!("the BMC answers {}", self.receipt.said);
         let mut watched = match self.receipt.status.filter(|_| self.receipt.is_yes() == Some(false))
         {
@@ -211,14 +216,18 @@ impl Sending {
         let Some(ImageOffer { node, .. }) = self.offer else {
             return Ok(Some(uploaded(self.receipt.status)));
         };
-        let (run, wait) = (operation.machine.run, operation.wait());
+        let run = operation.machine.run;
+        let wait = operation.wait();
         run.world().record(&self.attempt.closed_key(), Value::Null).await?;
         loop {
             match image_replicas::request(run, node, ImageRequest::Close(self.attempt)).await {
                 Err(why) if !wait.polls_elapsed(FETCH_POLLS) => {
                     operation.pause(wait, 10, &format!("node {node}: {why}")).await?
                 }
-                given => return operation.machine.ensure_not_stopped().and(Ok(given.ok())),
+                given => {
+                    operation.machine.ensure_not_stopped()?;
+                    return Ok(given.ok());
+                }
             }
         }
     }

@@ -1,0 +1,89 @@
+//! The result of one firmware target, in plans and in the outputs of updates.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Rows sort by their result, so the variants are in alphabetical order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "String", into = "&'static str")]
+pub enum RowResult {
+    /// A row that a caller wrote needs no result.
+    #[default]
+    Unset,
+    /// The image's version ran before.
+    Already,
+    /// A precondition failed, and nothing was written.
+    Declined,
+    /// The write or its confirmation failed.
+    Failed,
+    /// No stored image fits.
+    NoImage,
+    /// The update never started.
+    NotRun,
+    /// The plan will update the target.
+    Ready,
+    /// The update was still running when its parent job ended.
+    Running,
+    /// Nobody can tell whether the image was written.
+    Unknown,
+    /// Polls confirmed the image's version.
+    Updated,
+}
+
+const WORDS: [(RowResult, &str); 9] = [
+    (RowResult::Already, "already"),
+    (RowResult::Declined, "declined"),
+    (RowResult::Failed, "failed"),
+    (RowResult::NoImage, "no_image"),
+    (RowResult::NotRun, "not_run"),
+    (RowResult::Ready, "ready"),
+    (RowResult::Running, "running"),
+    (RowResult::Unknown, "unknown"),
+    (RowResult::Updated, "updated"),
+];
+
+impl RowResult {
+    /// The member `result` of a job's output, if it has one.
+    pub fn of_output(output: &Value) -> Option<RowResult> {
+        RowResult::deserialize(&output["result"]).ok()
+    }
+
+    pub fn as_str(self) -> &'static str {
+        WORDS.iter().find(|(result, _)| *result == self).map_or("", |(_, word)| word)
+    }
+
+    /// Whether the target runs the image's version.
+    pub fn is_up_to_date(self) -> bool {
+        matches!(self, RowResult::Updated | RowResult::Already)
+    }
+}
+
+impl From<String> for RowResult {
+    fn from(text: String) -> RowResult {
+        let known = WORDS.iter().find(|(_, word)| *word == text);
+        known.map_or(RowResult::Unset, |(result, _)| *result)
+    }
+}
+
+impl From<RowResult> for &'static str {
+    fn from(result: RowResult) -> &'static str {
+        result.as_str()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn results_sort_like_their_words_and_survive_json() {
+        assert!(WORDS.is_sorted_by_key(|(result, _)| *result));
+        assert!(WORDS.is_sorted_by_key(|(_, word)| *word));
+        for (result, word) in WORDS {
+            assert_eq!(json!(result), word);
+            assert_eq!(RowResult::of_output(&json!({"result": word})), Some(result));
+        }
+        assert_eq!(RowResult::of_output(&json!({})), None);
+    }
+}
