@@ -117,7 +117,7 @@ fn a_client_without_nil_gets_none() {
 }
 
 #[test]
-fn numbers_that_lose_digits_are_refused_at_every_door() {
+fn numbers_that_lose_digits_are_refused_at_every_endpoint() {
     let node = TestNode::start(Options::default());
     let set = |number: &str| {
         format!(

@@ -59,7 +59,7 @@ fn health(node: &TestNode, names: &str) -> Value {
 type Harm = Box<dyn FnOnce(&TestNode)>;
 
 #[test]
-fn damage_of_the_log_or_the_history_is_told_at_both_doors() {
+fn damage_of_the_log_or_the_history_is_reported_on_both_listeners() {
     let ways: [(&str, &str, Harm); 3] = [
         ("log", "log/seg-", Box::new(as_in_rounds("log: bit in a middle record"))),
         ("log", "the log is gone", Box::new(as_in_rounds("log: newest segment deleted"))),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Where and how to connect.
 #[derive(Clone, Debug)]
-pub struct Door {
+pub struct RawEndpoint {
     /// The node's address.
     pub address: SocketAddr,
     /// From which address of the loopback network; the system's choice if none.
@@ -24,7 +24,7 @@ pub struct Door {
     tls: Arc<ClientConfig>,
 }
 
-impl Door {
+impl RawEndpoint {
     /// The door of a node whose certificate leads to the authority in `ca_file`: `alpn` is the
     /// protocol that is asked for, usually `http/1.1`; `own` the client's certificate.
     ///
@@ -35,21 +35,21 @@ impl Door {
         ca_file: &Path,
         alpn: &str,
         own: Option<Certificate>,
-    ) -> io::Result<Door> {
+    ) -> io::Result<RawEndpoint> {
         let tls = tls::config(ca_file, alpn, own)?;
-        Ok(Door { address, source: None, patience: Duration::from_secs(90), tls })
+        Ok(RawEndpoint { address, source: None, patience: Duration::from_secs(90), tls })
     }
 
     /// The same door, entered from this address.
     #[must_use]
-    pub fn entered_from(&self, source: Ipv4Addr) -> Door {
-        Door { source: Some(source), ..self.clone() }
+    pub fn entered_from(&self, source: Ipv4Addr) -> RawEndpoint {
+        RawEndpoint { source: Some(source), ..self.clone() }
     }
 
     /// The same door, with another patience.
     #[must_use]
-    pub fn with_patience(&self, patience: Duration) -> Door {
-        Door { patience, ..self.clone() }
+    pub fn with_patience(&self, patience: Duration) -> RawEndpoint {
+        RawEndpoint { patience, ..self.clone() }
     }
 
     /// A TCP connection without TLS.

@@ -6,7 +6,7 @@ use crate::state::State;
 
 /// Waiting jobs that are looked at in one round: a bound on the cost of a long queue. Jobs behind
 /// it are looked at once those before it have moved.
-pub const LOOKED_AT_MAX: usize = 1_000;
+pub const SCANNED_MAX: usize = 1_000;
 
 /// What is to be done, as a function of State.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl State {
     /// that waits is looked at, so this is not asked with each entry.
     pub fn overdue(&self, clock_us: u64) -> Vec<u64> {
         let late = |sequence: &&u64| self.jobs[*sequence].deadline_us < clock_us;
-        self.waiting.iter().filter(late).take(LOOKED_AT_MAX).copied().collect()
+        self.waiting.iter().filter(late).take(SCANNED_MAX).copied().collect()
     }
 
     /// What is to be done now.
@@ -39,7 +39,7 @@ impl State {
             ..Due::default()
         };
         let mut before = LockSet::new();
-        for sequence in self.waiting.iter().take(LOOKED_AT_MAX) {
+        for sequence in self.waiting.iter().take(SCANNED_MAX) {
             let job = &self.jobs[sequence];
             if !self.locks_held.conflicts(&job.locks) && !before.conflicts(&job.locks) {
                 due.schedule.push(*sequence);

@@ -25,14 +25,18 @@ impl Rung {
             Err(_) => Err(format!("there is no program {name} that acts")),
         };
         match self {
-            Rung::Ssh => seen.login.clone().map(|()| DeviceRequest::Ssh).map_err(|miss| miss.why),
-            Rung::Reset | Rung::Cycle => match seen.power.as_deref().map_err(|miss| &miss.why)? {
-                _ if *self == Rung::Cycle => Ok(cycle(Vec::new())),
-                // There a reset would leave no trace.
-                "on" if !device.target.can_be_up() && !seen.answers() => Ok(cycle(Vec::new())),
-                "on" => Ok(DeviceRequest::Power(Power::Reset)),
-                power => Err(format!("the power is {power}")),
-            },
+            Rung::Ssh => {
+                seen.login.clone().map(|()| DeviceRequest::Ssh).map_err(|failure| failure.why)
+            }
+            Rung::Reset | Rung::Cycle => {
+                match seen.power.as_deref().map_err(|failure| &failure.why)? {
+                    _ if *self == Rung::Cycle => Ok(cycle(Vec::new())),
+                    // There a reset would leave no trace.
+                    "on" if !device.target.can_be_up() && !seen.answers() => Ok(cycle(Vec::new())),
+                    "on" => Ok(DeviceRequest::Power(Power::Reset)),
+                    power => Err(format!("the power is {power}")),
+                }
+            }
             Rung::Outlet => own_feeds(registry, device).map(cycle),
             Rung::Program(name) => program(name),
             Rung::Tell => program(TELL),

@@ -28,7 +28,7 @@ impl MachineStatus {
     pub fn of(finding: &DeviceReport) -> MachineStatus {
         let text = |check: Check, part: &str| match finding.cells.get(&check) {
             Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
-            Some(Err(miss)) => Err(miss.clone()),
+            Some(Err(failure)) => Err(failure.clone()),
             _ => Err(CheckFailureKind::Skipped.because(format!("the device has no {part}"))),
         };
         // A look that ran out of time gives the last known state.
@@ -58,8 +58,8 @@ impl MachineStatus {
 
     /// Whether sshd runs and the keys do not fit. No restart mends that.
     pub fn denies(&self) -> bool {
-        self.login.as_ref().is_err_and(|miss| match miss.fault {
-            CheckFailureKind::Refused => !miss.why.contains("closed"),
+        self.login.as_ref().is_err_and(|failure| match failure.fault {
+            CheckFailureKind::Refused => !failure.why.contains("closed"),
             fault => fault == CheckFailureKind::Changed,
         })
     }

@@ -149,9 +149,9 @@ pub struct DeviceReport {
 
 impl DeviceReport {
     /// The finding of a device at which no member could look.
-    pub fn missed(checks: &[Check], miss: &CheckFailure) -> DeviceReport {
+    pub fn missed(checks: &[Check], failure: &CheckFailure) -> DeviceReport {
         DeviceReport {
-            cells: checks.iter().map(|check| (check.clone(), Err(miss.clone()))).collect(),
+            cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
             state: checks.contains(&Check::State).then_some(DeviceState::Unknown),
             ..DeviceReport::default()
         }

@@ -22,7 +22,7 @@ pub enum DeviceState {
 /// The state of a device that is not up. `signs` are the cells of echo, ports and ssh. `None` if
 /// the survey ended before there was enough evidence.
 pub fn judge(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
-    let fault = |cell: &Cell| cell.as_ref().err().map(|miss| miss.fault);
+    let fault = |cell: &Cell| cell.as_ref().err().map(|failure| failure.fault);
     let any = |wanted: CheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
     let answers = signs.iter().flatten().any(|value| !value.is_null());
     Some(match power.as_ref().ok().and_then(|word| word.as_str()) {

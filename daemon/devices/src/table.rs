@@ -17,7 +17,7 @@ const CHECKS_MAX: usize = 64;
 /// What a call wants to see.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
-    words: Vec<Word>,
+    words: Vec<CheckSelector>,
     filter: Filter,
     /// Checks that are made for the rows and are no columns.
     pub unlisted: Vec<Check>,
@@ -75,7 +75,7 @@ impl Filter {
 }
 
 #[derive(Clone, Debug)]
-enum Word {
+enum CheckSelector {
     /// The usual checks and the device's own.
     All,
     /// The `df:PATH` among the device's own checks.
@@ -106,16 +106,16 @@ impl Query {
         let mut query = Query::default();
         for name in crate::select::items(checks) {
             query.words.push(match name {
-                "all" => Word::All,
-                "df" => Word::Disks,
-                name => Word::One(registry.check_named("checks", name)?),
+                "all" => CheckSelector::All,
+                "df" => CheckSelector::Disks,
+                name => CheckSelector::One(registry.check_named("checks", name)?),
             });
         }
         if query.words.is_empty() {
-            query.words.push(Word::All);
+            query.words.push(CheckSelector::All);
         }
         query.filter = Filter::read(registry, "where", filter)?;
-        query.words.extend(query.filter.checks.iter().cloned().map(Word::One));
+        query.words.extend(query.filter.checks.iter().cloned().map(CheckSelector::One));
         if query.words.len() > CHECKS_MAX {
             return Err(RpcError::invalid("checks", format!("name {CHECKS_MAX} checks at most")));
         }
@@ -124,7 +124,7 @@ impl Query {
 
     /// Whether the call asks for the usual columns.
     pub fn is_overview(&self) -> bool {
-        self.words.iter().any(|word| matches!(word, Word::All))
+        self.words.iter().any(|word| matches!(word, CheckSelector::All))
     }
 
     /// All checks of these devices.
@@ -140,9 +140,11 @@ impl Query {
         let mut checks = Vec::new();
         for word in &self.words {
             match word {
-                Word::All => checks.extend(&own),
-                Word::Disks => checks.extend(own.iter().filter(|c| matches!(c, Check::Df(_)))),
-                Word::One(check) => checks.push(check),
+                CheckSelector::All => checks.extend(&own),
+                CheckSelector::Disks => {
+                    checks.extend(own.iter().filter(|c| matches!(c, Check::Df(_))))
+                }
+                CheckSelector::One(check) => checks.push(check),
             }
         }
         if checks.iter().any(|check| check.logs_in()) {
@@ -166,7 +168,7 @@ impl Query {
             let state = finding.state.unwrap_or(DeviceState::Up);
             let mut row = row(device, &checks, finding);
             annotate(device, &mut row);
-            let is_fine = state == DeviceState::Up && !needs_a_look(&row);
+            let is_fine = state == DeviceState::Up && !needs_poll(&row);
             if self.filter.keeps(&row) {
                 rows.push(((state, is_fine, natural::key(&device.target.name)), row));
             }
@@ -187,7 +189,7 @@ impl Query {
 }
 
 /// Whether something is wrong in a row, whatever its state. Slurm marks silent nodes with a star.
-fn needs_a_look(row: &Value) -> bool {
+fn needs_poll(row: &Value) -> bool {
     let marks = ["*", "down", "drain", "fail", "inval", "unknown"];
     let slurm = row["slurm"].as_str().unwrap_or_default();
     ["why", "reason", "advice.rule"].iter().any(|key| !row[key].is_null())
@@ -208,13 +210,13 @@ fn row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Value {
                 }
                 value
             }
-            Err(miss) => {
+            Err(failure) => {
                 // Checks that share a login or an sinfo share the explanation.
-                if !why.iter().any(|said: &String| said.ends_with(&miss.why)) {
-                    why.push(format!("{check}: {}", miss.why));
+                if !why.iter().any(|said: &String| said.ends_with(&failure.why)) {
+                    why.push(format!("{check}: {}", failure.why));
                 }
-                bad += usize::from(miss.fault == CheckFailureKind::Bad);
-                miss.fault.as_str().into()
+                bad += usize::from(failure.fault == CheckFailureKind::Bad);
+                failure.fault.as_str().into()
             }
         };
         if *check == Check::State {

@@ -16,7 +16,7 @@ use tiebeam_proto::time::Time;
 /// Longest delay of the committed stamp, in microseconds.
 const COMMIT_EVERY_US: u64 = 20_000;
 /// How often the conductor looks without being told, in microseconds: deadlines of waiting jobs.
-pub const LOOK_EVERY_US: u64 = 1_000_000;
+pub const POLL_INTERVAL_US: u64 = 1_000_000;
 /// Jobs whose committed stamp travels in one entry.
 const COMMITTED_MAX: usize = 4_096;
 
@@ -79,7 +79,7 @@ pub enum NextWakeup {
     /// After so many microseconds and not before: stamps of many jobs share an entry.
     For(u64),
     /// When something is due or the office changed, and after so many microseconds at the latest.
-    UntilTold(u64),
+    OnNotify(u64),
 }
 
 /// What came of a look.
@@ -115,7 +115,7 @@ impl<F: Faults> Scheduler<F> {
             self.seen.clear();
             return SchedulerOutput {
                 acts: Vec::new(),
-                rest: NextWakeup::UntilTold(LOOK_EVERY_US),
+                rest: NextWakeup::OnNotify(POLL_INTERVAL_US),
             };
         }
         let due = sight.state.due();
@@ -131,7 +131,7 @@ impl<F: Faults> Scheduler<F> {
         let rest = if waits {
             NextWakeup::For(COMMIT_EVERY_US)
         } else {
-            NextWakeup::UntilTold(LOOK_EVERY_US)
+            NextWakeup::OnNotify(POLL_INTERVAL_US)
         };
         SchedulerOutput { acts, rest }
     }
@@ -143,7 +143,7 @@ impl<F: Faults> Scheduler<F> {
         }
         let overdue = sight.state.overdue(sight.clock_us);
         // There may be more of them; and some may not be taken by the log.
-        let again_us = if overdue.is_empty() { LOOK_EVERY_US } else { COMMIT_EVERY_US };
+        let again_us = if overdue.is_empty() { POLL_INTERVAL_US } else { COMMIT_EVERY_US };
         self.deadlines_us = sight.now_us.saturating_add(again_us);
         overdue
     }

@@ -105,8 +105,8 @@ pub fn admit<F: Faults>(
         None => request,
         id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
     };
-    let only_looks = kwargs.dry_run && declaration.previews;
-    let locks = if only_looks { Vec::new() } else { (declaration.locks)(state, &params) };
+    let is_read_only = kwargs.dry_run && declaration.previews;
+    let locks = if is_read_only { Vec::new() } else { (declaration.locks)(state, &params) };
     let (needs, locks) = (Arc::new(needs), locks.into());
     let used_for = match kwargs.request_id {
         None => String::new(),

@@ -57,7 +57,7 @@ fn is_of_one_client(error: &io::Error) -> bool {
 }
 
 /// The place that a stream has among the others.
-enum Place {
+enum ConnectionPermit {
     Client(OwnedSemaphorePermit),
     /// Clients have taken all of them: only a peer comes in.
     Doorstep {
@@ -65,13 +65,13 @@ enum Place {
     },
 }
 
-fn place(kind: &Kind, shared: &Shared) -> Option<Place> {
+fn place(kind: &Kind, shared: &Shared) -> Option<ConnectionPermit> {
     if let Some(permit) = shared.admission.connection() {
-        return Some(Place::Client(permit));
+        return Some(ConnectionPermit::Client(permit));
     }
     let takes_peers = matches!(kind, Kind::Tls(_)) && shared.peers.get().is_some();
     let doorstep = takes_peers.then(|| shared.admission.doorstep()).flatten();
-    doorstep.map(|held| Place::Doorstep { _held: held })
+    doorstep.map(|held| ConnectionPermit::Doorstep { _held: held })
 }
 
 fn admit(stream: TcpStream, address: SocketAddr, kind: &Kind, shared: &Arc<Shared>) {
@@ -85,12 +85,12 @@ fn admit(stream: TcpStream, address: SocketAddr, kind: &Kind, shared: &Arc<Share
     drain.spawn_connection(async move {
         match (kind, place) {
             (Kind::Tls(tls), place) => serve_tls(stream, address, &tls, shared, place).await,
-            (Kind::Metrics, Place::Client(permit)) => {
+            (Kind::Metrics, ConnectionPermit::Client(permit)) => {
                 let peer = Peer::Tcp { address, tls: None, certificate: None };
                 let connection = Connection { shared, peer, role: Role::Metrics, permit };
                 serve(stream, Version::Http1, Arc::new(connection)).await;
             }
-            (Kind::Metrics, Place::Doorstep { .. }) => {}
+            (Kind::Metrics, ConnectionPermit::Doorstep { .. }) => {}
         }
     });
 }
@@ -115,15 +115,15 @@ async fn serve_tls(
     address: SocketAddr,
     tls: &TlsState,
     shared: Arc<Shared>,
-    place: Place,
+    place: ConnectionPermit,
 ) {
-    let has_place = matches!(place, Place::Client(_));
+    let has_place = matches!(place, ConnectionPermit::Client(_));
     let arrival = tokio::select! {
         () = shared.drain.stop().cancelled() => return,
         arrival = handshake(stream, address, tls, &shared, has_place) => arrival,
     };
     match (arrival, place) {
-        (Ok(HandshakeOutcome::Client(secured)), Place::Client(permit)) => {
+        (Ok(HandshakeOutcome::Client(secured)), ConnectionPermit::Client(permit)) => {
             let TlsConnection { stream, version, role, peer } = *secured;
             let connection = Connection { shared, peer, role, permit };
             serve(stream, version, Arc::new(connection)).await;

@@ -100,14 +100,14 @@ struct Session {
 }
 
 /// What the reader brings.
-enum Heard {
+enum IncomingFrame {
     Message(Vec<u8>),
     Pong,
     TooLarge,
 }
 
 /// Why a session ends.
-enum End {
+enum CloseReason {
     /// The daemon drains: what was read is answered.
     Drained,
     /// The login was revoked, or a message was too large: closed as soon as calls have answered.
@@ -147,18 +147,18 @@ async fn serve(
     reader.abort();
     session.stop.cancel();
     match end {
-        End::Drained => {
-            if let Ok(Heard::Message(message)) = inbox.try_recv() {
+        CloseReason::Drained => {
+            if let Ok(IncomingFrame::Message(message)) = inbox.try_recv() {
                 calls.spawn(Arc::clone(&session).answer(message));
             }
             while calls.join_next().await.is_some() {}
         }
-        End::Refused => {
+        CloseReason::Refused => {
             let answering = async { while calls.join_next().await.is_some() {} };
             // Whatever has not answered by then is cut: the caller may not wait for it any more.
             let _in_time = tokio::time::timeout(IDLE_WHILE_DRAINING, answering).await;
         }
-        End::Left => {}
+        CloseReason::Left => {}
     }
     calls.shutdown().await;
     finished.cancel();
@@ -171,38 +171,38 @@ impl Session {
     /// Takes messages and runs them until the session is to end.
     async fn converse(
         self: &Arc<Self>,
-        inbox: &mut mpsc::Receiver<Heard>,
+        inbox: &mut mpsc::Receiver<IncomingFrame>,
         calls: &mut JoinSet<()>,
-    ) -> End {
+    ) -> CloseReason {
         let shared = &self.connection.shared;
         let mut revoked = shared.service.revoked(Arc::clone(&self.caller));
         let mut last_heard = Instant::now();
         loop {
             let heard = tokio::select! {
                 biased;
-                () = shared.drain.stop().cancelled() => return End::Drained,
-                () = &mut revoked => return End::Refused,
-                () = self.broken.cancelled() => return End::Left,
-                () = self.subscriber.out.closed() => return End::Left,
+                () = shared.drain.stop().cancelled() => return CloseReason::Drained,
+                () = &mut revoked => return CloseReason::Refused,
+                () = self.broken.cancelled() => return CloseReason::Left,
+                () = self.subscriber.out.closed() => return CloseReason::Left,
                 _one = calls.join_next(), if !calls.is_empty() => continue,
                 heard = inbox.recv(), if calls.len() < CALLS_MAX => heard,
                 () = tokio::time::sleep_until(last_heard + IDLE), if calls.is_empty() => {
-                    return End::Left;
+                    return CloseReason::Left;
                 }
             };
             last_heard = Instant::now();
             match heard {
-                Some(Heard::Message(message)) => {
+                Some(IncomingFrame::Message(message)) => {
                     calls.spawn(Arc::clone(self).answer(message));
                 }
-                Some(Heard::Pong) => {}
-                Some(Heard::TooLarge) => {
+                Some(IncomingFrame::Pong) => {}
+                Some(IncomingFrame::TooLarge) => {
                     let message = format!("a message has at most {BODY_BYTES_MAX} bytes");
                     let error = RpcError::new(ErrorCode::TooLarge, message);
                     self.send(refusal(&Value::Null, &error).json).await;
-                    return End::Refused;
+                    return CloseReason::Refused;
                 }
-                None => return End::Left,
+                None => return CloseReason::Left,
             }
         }
     }
@@ -287,18 +287,18 @@ impl Session {
 }
 
 /// Brings messages in, one at a time: the next is read when the last one was taken.
-async fn read(mut receiver: soketto::Receiver<Io>, heard: mpsc::Sender<Heard>) {
+async fn read(mut receiver: soketto::Receiver<Io>, heard: mpsc::Sender<IncomingFrame>) {
     loop {
         let mut message = Vec::new();
         let one = match receiver.receive(&mut message).await {
-            Ok(soketto::Incoming::Data(_)) => Heard::Message(message),
-            Ok(soketto::Incoming::Pong(_)) => Heard::Pong,
+            Ok(soketto::Incoming::Data(_)) => IncomingFrame::Message(message),
+            Ok(soketto::Incoming::Pong(_)) => IncomingFrame::Pong,
             Ok(soketto::Incoming::Closed(_)) => return,
             // Of one frame the codec says it, of several together the connection.
             Err(
                 soketto::connection::Error::Codec(soketto::base::Error::PayloadTooLarge { .. })
                 | soketto::connection::Error::MessageTooLarge { .. },
-            ) => Heard::TooLarge,
+            ) => IncomingFrame::TooLarge,
             Err(error) => {
                 tracing::debug!(%error, "a WebSocket broke");
                 return;

@@ -16,8 +16,8 @@ pub async fn main() -> ExitCode {
     match carry_out().await {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(INCOMPLETE),
-        Err(miss) => {
-            print_line(miss);
+        Err(failure) => {
+            print_line(failure);
             ExitCode::from(NOT_SENT)
         }
     }
@@ -63,7 +63,7 @@ async fn reboot(Act { target, logins, .. }: &Act) -> Done {
     match ssh::run(target, logins, &format!("exec {line}"), ssh::LIMIT).await {
         Ok(Ended { errors, .. }) => print_line(cell::line(&format!("sent {line} {errors}"))),
         // A machine that goes down quickly takes the proof of the login along.
-        Err(miss) => print_line(format!("perhaps sent {line}: {miss}")),
+        Err(failure) => print_line(format!("perhaps sent {line}: {failure}")),
     }
     Ok(true)
 }

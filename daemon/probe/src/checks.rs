@@ -92,7 +92,7 @@ impl DeviceChecker<'_> {
     async fn reading(&self, check: &Check) -> Reading {
         let Check::Program(name) = check else { return (self.cell(check).await, Map::new()) };
         let reading = self.scope.in_time(self.program(name).boxed()).await;
-        reading.unwrap_or_else(|miss| (Err(miss), Map::new()))
+        reading.unwrap_or_else(|failure| (Err(failure), Map::new()))
     }
 
     async fn cell(&self, check: &Check) -> Cell {
@@ -148,8 +148,8 @@ impl DeviceChecker<'_> {
         let login = facts::collect(self.target, &self.scope.survey.logins, &wanted);
         match self.shared(&LOGINS, json!(wanted), login).await {
             Ok(mut cells) => cells.remove(check).unwrap_or(Ok(Value::Null)),
-            Err(miss) if *check == Check::Ssh => Err(miss),
-            Err(miss) => Err(CheckFailure { fault: CheckFailureKind::Skipped, ..miss }),
+            Err(failure) if *check == Check::Ssh => Err(failure),
+            Err(failure) => Err(CheckFailure { fault: CheckFailureKind::Skipped, ..failure }),
         }
     }
 
@@ -167,7 +167,7 @@ impl DeviceChecker<'_> {
                 Ok(Ended { status, output, errors, .. }) => {
                     program.reads.read(status, &output, &errors)
                 }
-                Err(miss) => (Err(miss), Map::new()),
+                Err(failure) => (Err(failure), Map::new()),
             }
         };
         let revision = program.credential.as_ref().map(|name| self.scope.revision(name));

@@ -58,11 +58,11 @@ impl PowerSwitch<'_> {
     /// A BMC that is busy or denies the login has got no request, so sending again is safe.
     async fn send_on(&self) {
         let began = Instant::now();
-        while let Err(miss) = self.switch(Power::On, 0).await {
+        while let Err(failure) = self.switch(Power::On, 0).await {
             let is_hopeless =
-                matches!(miss.fault, CheckFailureKind::Late | CheckFailureKind::Changed);
+                matches!(failure.fault, CheckFailureKind::Late | CheckFailureKind::Changed);
             if is_hopeless || began.elapsed() >= SEND_ON_WITHIN {
-                return print_line(miss);
+                return print_line(failure);
             }
             sleep(SEND_ON_EVERY).await;
         }

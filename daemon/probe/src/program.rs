@@ -41,7 +41,7 @@ pub async fn run(
         RunOn::Device => {
             let ended =
                 ssh::run(target, logins, &format!("exec {}", ssh::line(&argv)), limit).await;
-            ended.map_err(|miss| CheckFailure { fault: CheckFailureKind::Skipped, ..miss })
+            ended.map_err(|failure| CheckFailure { fault: CheckFailureKind::Skipped, ..failure })
         }
         RunOn::Member => on_member((program, grant), &argv, target, logins, limit).await,
     }

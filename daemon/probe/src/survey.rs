@@ -61,7 +61,9 @@ impl SurveyContext {
             }
             SurveyKind::Hosts(name) => {
                 let ask = Box::pin(vcenter::query(target, &self.survey.logins, name.as_deref()));
-                self.in_time(ask).await.unwrap_or_else(|miss| DeviceReport::missed(checks, &miss))
+                self.in_time(ask)
+                    .await
+                    .unwrap_or_else(|failure| DeviceReport::missed(checks, &failure))
             }
             SurveyKind::Trust => Box::pin(self.trust(target)).await,
             SurveyKind::Discover(credentials) => Box::pin(self.discover(target, credentials)).await,

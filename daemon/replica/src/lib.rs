@@ -8,7 +8,7 @@
 //! * [`Node`] decides: it owns raft, takes [`Input`]s and gives [`Output`]s. No I/O at all.
 //! * [`log::Log`] persists: one write and one sync per group, over a [`env::Disk`].
 //! * [`snapshot`] and [`recovery`] turn files into what a node starts with.
-//! * [`test_driver::TestDriver`] runs all of it on one thread, for simulations and tests of one node.
+//! * `test_driver` runs all of it on one thread, for this crate's tests.
 //!
 //! The daemon has a thread for each: the raft thread owns the node, the log-writer thread owns the
 //! log, the apply thread owns the state. All three are this loop, cut at its queues:
@@ -84,7 +84,8 @@ pub mod membership;
 pub mod node;
 pub mod recovery;
 pub mod snapshot;
-pub mod test_driver;
+#[cfg(test)]
+mod test_driver;
 
 pub use entry::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
 pub use node::{Envelope, Halt, Input, Node, NodeSettings, Output, Refusal, Role, RoleReport};

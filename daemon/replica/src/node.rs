@@ -89,7 +89,7 @@ pub struct Node {
     /// Index of the newest entry that was proposed here.
     round: u64,
     /// What each member was told to be committed.
-    told: BTreeMap<u64, u64>,
+    sent_commits: BTreeMap<u64, u64>,
     /// Whether the disk under the log does not answer.
     stalls: bool,
     /// How often leadership was to be handed over for that.
@@ -148,7 +148,7 @@ impl Node {
             electable: true,
             priority: 0,
             round: 0,
-            told: BTreeMap::new(),
+            sent_commits: BTreeMap::new(),
             stalls: false,
             handed: 0,
             halted: None,
@@ -192,9 +192,9 @@ impl Node {
                 self.raw.mut_store().compact(index);
             }
             Input::Transfer { to } => self.transfer(to),
-            Input::TellCommit { to } => self.send_commit(to),
+            Input::SendCommit { to } => self.send_commit(to),
             Input::Unreachable { peer } => {
-                self.told.remove(&peer);
+                self.sent_commits.remove(&peer);
                 self.raw.report_unreachable(peer);
             }
             Input::SnapshotSent { peer, delivered } => {
@@ -531,7 +531,7 @@ impl Node {
                 self.reads.leader_changed();
             }
             if report.term != self.role.term {
-                self.told.clear();
+                self.sent_commits.clear();
             }
             self.role = report;
             self.outputs.push(Output::Role(report));

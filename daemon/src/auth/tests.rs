@@ -271,7 +271,7 @@ async fn a_directory_server_that_hangs_takes_two_threads() {
 }
 
 #[tokio::test]
-async fn the_door_knows_real_users_of_the_machine() {
+async fn the_socket_knows_real_users_of_the_machine() {
     assert_eq!(os_name(0).as_deref(), Some("root"));
     assert_eq!(os_name(4_000_000_001), None);
 }

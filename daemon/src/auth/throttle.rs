@@ -162,9 +162,9 @@ mod tests {
             throttle.failed("admin", &attacker, now);
             let _ = throttle.begin("admin", &attacker);
         }
-        let office = Network::of("10.0.1.7:51544");
-        assert!(throttle.begin("admin", &office));
-        assert_eq!(throttle.failed("admin", &office, 100), DELAYS[0]);
+        let shared_address = Network::of("10.0.1.7:51544");
+        assert!(throttle.begin("admin", &shared_address));
+        assert_eq!(throttle.failed("admin", &shared_address, 100), DELAYS[0]);
         assert_eq!(throttle.failed("alice", &attacker, 100), DELAYS[0]);
     }
 

@@ -14,7 +14,7 @@ use tiebeam_proto::time::Time;
 
 /// How often it looks, and how often while this node is about to lead.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const LOOK_SOON: Duration = Duration::from_millis(2);
+const POLL_SOON: Duration = Duration::from_millis(2);
 /// How often this run notes that it is there.
 const TOUCH_EVERY: Duration = Duration::from_secs(5);
 /// A problem that lasts so long is told.
@@ -49,7 +49,7 @@ pub async fn watch(engine: Arc<Engine>) {
         }
         let is_new = leadership.is_about_to_lead();
         tokio::select! {
-            () = tokio::time::sleep(if is_new { LOOK_SOON } else { POLL_INTERVAL }) => {}
+            () = tokio::time::sleep(if is_new { POLL_SOON } else { POLL_INTERVAL }) => {}
             // An office may be short.
             _ = role.changed() => {}
             () = engine.stop.cancelled() => return,
@@ -83,7 +83,7 @@ struct Trouble {
     /// When it was last there.
     last: Instant,
     text: String,
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// The problems of this node by their keys: their wording may change while they last.
@@ -100,19 +100,19 @@ impl Troubles {
             seen.push(ObservedEvent { event, reason, text, time, ..ObservedEvent::default() });
         };
         for Problem { key, text, .. } in problems {
-            let new = Trouble { since: now, last: now, text: text.clone(), is_told: false };
+            let new = Trouble { since: now, last: now, text: text.clone(), is_reported: false };
             let trouble = self.0.entry(key).or_insert(new);
             (trouble.last, trouble.text) = (now, text);
-            if !trouble.is_told && now - trouble.since >= PROBLEM_AFTER {
-                trouble.is_told = true;
+            if !trouble.is_reported && now - trouble.since >= PROBLEM_AFTER {
+                trouble.is_reported = true;
                 told("problem", key, &trouble.text);
             }
         }
         self.0.retain(|key, trouble| {
             // One that was never told is forgotten at once.
             let is_over =
-                now > trouble.last && (!trouble.is_told || now - trouble.last >= SOLVED_AFTER);
-            if is_over && trouble.is_told {
+                now > trouble.last && (!trouble.is_reported || now - trouble.last >= SOLVED_AFTER);
+            if is_over && trouble.is_reported {
                 told("solved", key, &trouble.text);
             }
             !is_over

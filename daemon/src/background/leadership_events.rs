@@ -23,7 +23,7 @@ struct Absence {
     /// When the member was last heard.
     since: Time,
     /// Whether the event `silent` is behind us.
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// This node's books.
@@ -83,7 +83,7 @@ impl LeadershipTracker {
         }
         if let Some(elected) = self.elected.take() {
             self.term = role.term;
-            self.tell_election(engine, role.was_handed, elected).await;
+            self.report_election(engine, role.was_handed, elected).await;
         }
         if is_master {
             for (member, words) in engine.cluster.words.take_failed() {
@@ -102,7 +102,7 @@ impl LeadershipTracker {
         (self.before, self.after) = (role.leader, applied);
     }
 
-    async fn tell_election(&mut self, engine: &Engine, was_handed: bool, time: Time) {
+    async fn report_election(&mut self, engine: &Engine, was_handed: bool, time: Time) {
         let (cluster, applied) = (&engine.cluster, engine.applied.state().applied);
         let (reason, text) = self.why_it_leads(engine, was_handed);
         let before = self.before.filter(|before| *before != cluster.raft_id);
@@ -112,7 +112,7 @@ impl LeadershipTracker {
         observations::event_after(engine, self.after, master);
         let Some((before, node)) = before.zip(other) else { return };
         if reason == "silent" {
-            self.miss(engine, before);
+            self.failure(engine, before);
         }
         // The last note of that clock may be seconds old, and the clock set since.
         if let Ok(Ok(facts)) = tokio::time::timeout(CLOCK_WAIT, facts_of(cluster, before)).await {
@@ -145,13 +145,13 @@ impl LeadershipTracker {
         }
     }
 
-    fn miss(&mut self, engine: &Engine, member: u64) -> &mut Absence {
+    fn failure(&mut self, engine: &Engine, member: u64) -> &mut Absence {
         let silent_us = i64::try_from(silence(engine, member).as_micros()).unwrap_or(0);
         let since = Time(wall_now().0 - silent_us);
         self.absent.entry(member).or_insert(Absence {
             missed: Instant::now(),
             since,
-            is_told: false,
+            is_reported: false,
         })
     }
 
@@ -168,8 +168,8 @@ impl LeadershipTracker {
                 let seconds = rounded_s(wall_now().0 - since.0).max(0);
                 events.push(event("back", member, seconds, format!("silent for {seconds} s")));
             } else if silence >= SILENT_AFTER && !cluster.has_left(member) {
-                let Absence { since, is_told, .. } = self.miss(engine, member);
-                if !std::mem::replace(is_told, true) {
+                let Absence { since, is_reported, .. } = self.failure(engine, member);
+                if !std::mem::replace(is_reported, true) {
                     events.push(event(
                         "silent",
                         member,

@@ -47,7 +47,7 @@ pub async fn run(engine: Arc<Engine>) {
         }
         engine.auth.collect_audit(false);
         tokio::select! {
-            told = tell(&engine) => pause = if told { EVERY } else { AGAIN },
+            observations_sent = propose_pending(&engine) => pause = if observations_sent { EVERY } else { AGAIN },
             () = engine.stop.cancelled() => return,
         }
     }
@@ -56,30 +56,38 @@ pub async fn run(engine: Arc<Engine>) {
 /// Proposes all that is left: the node stops. What no master takes stays in the file.
 pub async fn flush(engine: &Engine) {
     engine.auth.collect_audit(true);
-    if !tell(engine).await {
+    if !propose_pending(engine).await {
         let count = engine.observations.count();
         tracing::info!(count, "there is no master to tell: this is told after the next start");
     }
 }
 
 /// Proposes what waits; false if no master takes it.
-async fn tell(engine: &Engine) -> bool {
+async fn propose_pending(engine: &Engine) -> bool {
     let own = engine.identity.node_id;
     loop {
         let state = engine.applied.state();
         if state.feature_level < level::RECORDED {
-            return tell_access(engine).await;
+            return propose_access(engine).await;
         }
-        engine.observations.forget(state.told.get(&own));
-        let Some(told) = engine.observations.first(own, state.applied) else { return true };
-        let (file, last) = (told.file.clone(), told.rows.last().map_or(0, |row| row.number));
-        if !propose_via_master(engine, Body::Told(told)).await {
+        engine.observations.forget(state.observations_sent.get(&own));
+        let Some(observations_sent) = engine.observations.first(own, state.applied) else {
+            return true;
+        };
+        let (file, last) = (
+            observations_sent.file.clone(),
+            observations_sent.rows.last().map_or(0, |row| row.number),
+        );
+        if !propose_via_master(engine, Body::Told(observations_sent)).await {
             return false;
         }
         let mut applied = engine.applied.follow_applied();
         let has_it = |_: &u64| {
             let state = engine.applied.state();
-            state.told.get(&own).is_some_and(|mark| mark.file == file && mark.number >= last)
+            state
+                .observations_sent
+                .get(&own)
+                .is_some_and(|mark| mark.file == file && mark.number >= last)
         };
         if tokio::time::timeout(APPLY_WAIT, applied.wait_for(has_it)).await.is_err() {
             return false;
@@ -88,16 +96,16 @@ async fn tell(engine: &Engine) -> bool {
 }
 
 /// Proposes facts about access to a cluster that takes nothing else yet.
-async fn tell_access(engine: &Engine) -> bool {
+async fn propose_access(engine: &Engine) -> bool {
     loop {
-        let told = engine.observations.first_access();
-        if told.is_empty() {
+        let observations_sent = engine.observations.first_access();
+        if observations_sent.is_empty() {
             return true;
         }
-        let facts = told.iter().map(|(_, fact)| fact.clone()).collect();
+        let facts = observations_sent.iter().map(|(_, fact)| fact.clone()).collect();
         if !propose_via_master(engine, Body::Audit(facts)).await {
             return false;
         }
-        engine.observations.forget_access(&told);
+        engine.observations.forget_access(&observations_sent);
     }
 }

@@ -29,7 +29,7 @@ pub struct Clocks {
     started_us: i64,
     /// By node id: its wall clock at the moment `started`, in microseconds.
     begun_us: Mutex<BTreeMap<u32, i64>>,
-    told: Mutex<Vec<String>>,
+    reported: Mutex<Vec<String>>,
 }
 
 impl Clocks {
@@ -40,7 +40,7 @@ impl Clocks {
             started: Instant::now(),
             started_us: wall_now().0,
             begun_us: Mutex::default(),
-            told: Mutex::default(),
+            reported: Mutex::default(),
         }
     }
 
@@ -99,14 +99,14 @@ impl Clocks {
 
     /// Writes to the log what has changed of the warnings.
     pub fn tell(&self, state: &State) {
-        let (now, mut told) = (self.warnings(state), lock(&self.told));
+        let (now, mut reported) = (self.warnings(state), lock(&self.reported));
         // The seconds move on; whose clock it is does not.
-        if now.len() != told.len() {
+        if now.len() != reported.len() {
             now.iter().for_each(|warning| tracing::warn!(warning, "clock"));
             if now.is_empty() {
                 tracing::info!("the clocks agree again");
             }
-            *told = now;
+            *reported = now;
         }
     }
 

@@ -70,7 +70,7 @@ pub struct Cluster {
     /// Calls that are answered once the members have applied what they propose.
     awaited: AtomicU64,
     /// The newest index that a caller was told to be committed.
-    told_committed: AtomicU64,
+    reported_committed: AtomicU64,
     /// The snapshot that this node is to fetch.
     pub orders: SnapshotOffers,
     /// Whether everything that was committed when this process started is applied.
@@ -192,7 +192,7 @@ impl Cluster {
             reports: Mutex::default(),
             commits: CommitWaiters::default(),
             awaited: AtomicU64::new(0),
-            told_committed: AtomicU64::new(0),
+            reported_committed: AtomicU64::new(0),
             orders: SnapshotOffers::default(),
             caught_up: AtomicBool::new(false),
             reported: Notify::new(),
@@ -360,7 +360,7 @@ impl Cluster {
     fn settled(&self) -> u64 {
         match self.applied_by_all() {
             0 => 0,
-            all => all.max(self.told_committed.load(Ordering::Relaxed)),
+            all => all.max(self.reported_committed.load(Ordering::Relaxed)),
         }
     }
 
@@ -397,7 +397,7 @@ impl Cluster {
         let leadership = self.role.borrow().leadership();
         let parted =
             wait.answer(&state, self.own(), leadership, &self.member_view(leadership.term))?;
-        self.told_committed.fetch_max(index, Ordering::Relaxed);
+        self.reported_committed.fetch_max(index, Ordering::Relaxed);
         Some(parted)
     }
 

@@ -25,11 +25,11 @@ const SURVEYS_MAX: usize = 256;
 pub const MARGIN: Duration = Duration::from_secs(4);
 
 /// A request on its way: its number, its line, and where the answer goes.
-type Order = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<SurveyResult>);
+type PendingRequest = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<SurveyResult>);
 
 /// The way to the probe.
 pub struct Probe {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<PendingRequest>,
     /// Fires when the probe has overrun a survey's time: a probe that stands still is replaced.
     is_stuck: Arc<Notify>,
     room: Semaphore,
@@ -84,7 +84,7 @@ impl Probe {
 async fn keep(
     program: PathBuf,
     folder: PathBuf,
-    mut orders: mpsc::Receiver<Order>,
+    mut orders: mpsc::Receiver<PendingRequest>,
     is_stuck: Arc<Notify>,
 ) {
     while let Some(first) = orders.recv().await {
@@ -117,8 +117,8 @@ pub fn spawn(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
 /// Writes and reads side by side: either pipe may be full while the other one is.
 async fn serve(
     mut child: Child,
-    first: Order,
-    orders: &mut mpsc::Receiver<Order>,
+    first: PendingRequest,
+    orders: &mut mpsc::Receiver<PendingRequest>,
 ) -> io::Result<()> {
     let pipes = child.stdin.take().zip(child.stdout.take());
     let (mut input, output) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;

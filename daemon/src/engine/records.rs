@@ -57,10 +57,10 @@ impl Engine {
 /// looks has what was missed, and none that opens later takes anything away.
 fn found_or_missing<T>(
     has_gap: impl FnOnce() -> bool,
-    look: impl FnOnce() -> Result<Option<T>, Unreadable>,
+    lookup: impl FnOnce() -> Result<Option<T>, Unreadable>,
 ) -> Result<Option<T>, Unreadable> {
     let may_be_missed = has_gap();
-    match look()? {
+    match lookup()? {
         None if may_be_missed => Err(Unreadable),
         found => Ok(found),
     }
@@ -157,8 +157,9 @@ mod tests {
     fn a_record_that_comes_between_two_looks_is_not_called_unknown() {
         // A gap has it; it is filled right after the first look, whichever that is.
         let filled = Cell::new(false);
-        let (has_gap, look) = (|| !filled.replace(true), || Ok(filled.replace(true).then_some(7)));
-        assert!(matches!(found_or_missing(has_gap, look), Ok(Some(7))));
+        let (has_gap, lookup) =
+            (|| !filled.replace(true), || Ok(filled.replace(true).then_some(7)));
+        assert!(matches!(found_or_missing(has_gap, lookup), Ok(Some(7))));
         assert!(matches!(found_or_missing(|| true, || Ok(None::<u8>)), Err(Unreadable)));
         assert!(matches!(found_or_missing(|| false, || Ok(None::<u8>)), Ok(None)));
         assert!(matches!(found_or_missing(|| true, || Ok(Some(7))), Ok(Some(7))));

@@ -18,11 +18,11 @@ const KEPT_BYTES_MAX: usize = 32 << 20;
 /// The kept results.
 pub struct VolatileResults {
     node: u32,
-    inner: Mutex<Kept>,
+    inner: Mutex<StoredResults>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct StoredResults {
     last: u64,
     /// Of `job_start`: nobody has seen them yet.
     to_be_asked_for: Queue,
@@ -50,10 +50,13 @@ impl VolatileResults {
     /// be given another one.
     pub fn new(node: u32, term: u64) -> VolatileResults {
         let last = term.saturating_sub(1).saturating_mul(NUMBERS);
-        VolatileResults { node, inner: Mutex::new(Kept { last, ..Kept::default() }) }
+        VolatileResults {
+            node,
+            inner: Mutex::new(StoredResults { last, ..StoredResults::default() }),
+        }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, StoredResults> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

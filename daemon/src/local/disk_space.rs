@@ -28,11 +28,11 @@ pub struct DiskSpace {
     free_bytes: AtomicU64,
     all_bytes: AtomicU64,
     reserve_bytes: AtomicU64,
-    reserve: Mutex<Kept>,
+    reserve: Mutex<ReserveState>,
 }
 
 /// The reserve, and what could not be held of it: that is not tried again and again.
-struct Kept {
+struct ReserveState {
     reserve: Reserve,
     refused: Option<u64>,
 }
@@ -48,7 +48,7 @@ impl DiskSpace {
             free_bytes: AtomicU64::new(0),
             all_bytes: AtomicU64::new(0),
             reserve_bytes: AtomicU64::new(reserve.bytes()),
-            reserve: Mutex::new(Kept { reserve, refused: None }),
+            reserve: Mutex::new(ReserveState { reserve, refused: None }),
         }
     }
 
@@ -107,7 +107,7 @@ impl DiskSpace {
     }
 }
 
-impl Kept {
+impl ReserveState {
     fn give_back(&mut self, free: u64) {
         let bytes = self.reserve.bytes();
         if bytes == 0 {

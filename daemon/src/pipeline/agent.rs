@@ -22,7 +22,7 @@ use tiebeam_jobs::CommandRequest;
 use tiebeamd_host::{CommandEnd, CommandSpec, CommandStart, Fence, HostError, ProgramOrigin};
 
 /// Pause between two looks whether this node has caught up.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_AGAIN: Duration = Duration::from_millis(20);
 /// How often the journal is swept.
 const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 
@@ -47,7 +47,7 @@ pub async fn run(engine: Arc<Engine>) {
         tokio::select! {
             _ = due.changed() => {}
             // Nobody tells that this node has caught up.
-            () = tokio::time::sleep(LOOK_AGAIN), if !caught_up => {}
+            () = tokio::time::sleep(POLL_AGAIN), if !caught_up => {}
             () = engine.stop.cancelled() => return,
         }
     }

@@ -20,7 +20,7 @@ use tiebeam_proto::report;
 use tokio::time::Instant;
 
 /// Pause between two looks whether a node is there.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_AGAIN: Duration = Duration::from_millis(100);
 
 /// Runs a command of a live job: its intent first, then its end, whichever master saw it start.
 /// Once the job is given up, what is known of it is all that comes.
@@ -51,14 +51,14 @@ pub async fn run(
                 Ok(()) = given_up.changed() => {}
                 () = stays_away(engine, sequence, &request, begun) => {}
             },
-            CommandAction::AwaitNode => tokio::time::sleep(LOOK_AGAIN).await,
+            CommandAction::AwaitNode => tokio::time::sleep(POLL_AGAIN).await,
             CommandAction::GiveUpNode(key) => {
                 record(engine, sequence, key, Value::Null).await?;
             }
             CommandAction::Intend
                 if request.act.is_some() && !expiry::has_capacity(&state, request.node) =>
             {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_AGAIN).await;
             }
             CommandAction::Intend => {
                 let sealed = engine.keys.cluster.seal(&plain);
@@ -83,7 +83,7 @@ async fn expire_at(engine: &Engine, (job, key): (u64, &str), due_us: u64) -> Res
     if engine.applied.clock_us() >= due_us {
         put(engine, job, Body::Expire(Expire { job, key: key.to_owned() })).await?;
     }
-    tokio::time::sleep(LOOK_AGAIN).await;
+    tokio::time::sleep(POLL_AGAIN).await;
     Ok(())
 }
 
@@ -101,7 +101,7 @@ fn presence(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant)
 async fn stays_away(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) {
     tokio::time::sleep_until(begun + Duration::from_secs(request.timeout_s)).await;
     while presence(engine, job, request, begun) != Presence::StaysAway {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_AGAIN).await;
     }
 }
 

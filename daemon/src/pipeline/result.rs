@@ -12,7 +12,7 @@ use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
 /// The record of a job and whether it ended.
-type Found = Option<(Arc<JobRecord>, bool)>;
+type FoundRecord = Option<(Arc<JobRecord>, bool)>;
 
 /// The record of a job that `user` may see, and whether it ended.
 ///
@@ -28,7 +28,7 @@ pub fn visible(engine: &Engine, user: &str, id: &str) -> Result<(Arc<JobRecord>,
 fn shown(
     viewer: &Viewer,
     id: &str,
-    found: Result<Found, Unreadable>,
+    found: Result<FoundRecord, Unreadable>,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
     match found {
         Ok(Some((record, ended))) if viewer.sees(&record.user, &record.job) => Ok((record, ended)),
@@ -105,7 +105,7 @@ mod tests {
         let record =
             serde_json::from_value(tiebeamd_store::history::fixture::job(3)).expect("a record");
         let record: Arc<JobRecord> = Arc::new(record);
-        let told = |user: &str, found: Result<Found, Unreadable>| {
+        let told = |user: &str, found: Result<FoundRecord, Unreadable>| {
             shown(&Viewer::new(&state, user, 0), "11.7", found)
                 .map(drop)
                 .map_err(|error| error.code)

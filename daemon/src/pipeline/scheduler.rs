@@ -50,7 +50,7 @@ pub async fn run(engine: Arc<Engine>) {
         }
         match round.rest {
             NextWakeup::For(us) => tokio::time::sleep(Duration::from_micros(us)).await,
-            NextWakeup::UntilTold(us) => tokio::select! {
+            NextWakeup::OnNotify(us) => tokio::select! {
                 // Who leads is the master once it has applied the first entry of its term.
                 _ = due.changed(), if role.borrow().leads => {}
                 _ = role.changed() => {}

@@ -47,7 +47,7 @@ const LOOK_BACK_MAX: u64 = 2 * TREE_EVERY;
 
 /// The turn of whoever looks through the whole history: that takes a thread for minutes, and logins
 /// wait for one of the same few.
-static LONG_LOOK: Semaphore = Semaphore::const_new(1);
+static LONG_POLL: Semaphore = Semaphore::const_new(1);
 
 /// Scans of `what_happened` and `config_log` at once: half of the cores. Two at least, so that one
 /// long scan does not hold up all others.
@@ -366,7 +366,7 @@ impl History for JobWorld {
     fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
         let engine = self.engine.clone();
         Box::pin(async move {
-            let verified = in_turn(&LONG_LOOK, move || health::verify_history(&engine)).await;
+            let verified = in_turn(&LONG_POLL, move || health::verify_history(&engine)).await;
             verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
         })
     }
@@ -576,13 +576,13 @@ mod tests {
     async fn who_verifies_the_history_takes_one_thread_however_often_it_is_asked_for() {
         let (go_on, waits) = std::sync::mpsc::channel::<()>();
         let (begun, begins) = tokio::sync::oneshot::channel();
-        let first = tokio::spawn(in_turn(&LONG_LOOK, move || {
+        let first = tokio::spawn(in_turn(&LONG_POLL, move || {
             let _ = begun.send(());
             let _ = waits.recv();
         }));
         begins.await.unwrap();
-        let second = tokio::spawn(in_turn(&LONG_LOOK, || ()));
-        assert!(LONG_LOOK.try_acquire().is_err(), "the second one waits");
+        let second = tokio::spawn(in_turn(&LONG_POLL, || ()));
+        assert!(LONG_POLL.try_acquire().is_err(), "the second one waits");
         drop(go_on);
         first.await.unwrap().unwrap();
         second.await.unwrap().unwrap();

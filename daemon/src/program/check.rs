@@ -7,7 +7,7 @@ use crate::local::disk::DataDisk;
 use crate::local::hardening::{self, HygieneError};
 use crate::local::identity::{Identity, IdentityError};
 use crate::local::keys::Keys;
-use crate::program::offline_state::{KeptError, OfflineState, Replayed};
+use crate::program::offline_state::{OfflineState, OfflineStateError, Replayed};
 use std::path::Path;
 use tiebeam_core::State;
 use tiebeam_core::state::Chain;
@@ -39,10 +39,10 @@ pub enum CheckError {
     History(#[source] HistoryError),
     /// Snapshot and log, each sound, do not make a State.
     #[error("snapshot and log do not lead to a State")]
-    Replay(#[source] KeptError),
+    Replay(#[source] OfflineStateError),
     /// State cannot be had at the index.
     #[error("there is no digest of this node's State")]
-    Digest(#[source] KeptError),
+    Digest(#[source] OfflineStateError),
 }
 
 /// Prints what must be equal on all nodes at the same index: State, configuration, chain. Without

@@ -24,7 +24,7 @@ use tiebeam_replica::{Entry, EntryKind, HardState, LogPosition};
 
 /// Why State cannot be had from a folder.
 #[derive(Debug, thiserror::Error)]
-pub enum KeptError {
+pub enum OfflineStateError {
     /// The log could not be read.
     #[error("the log cannot be read")]
     Log(#[source] LogError),
@@ -145,21 +145,22 @@ impl OfflineState {
     ///
     /// # Errors
     /// The log is damaged or gone, or the disk said something.
-    pub fn read(data: &Path) -> Result<OfflineState, KeptError> {
+    pub fn read(data: &Path) -> Result<OfflineState, OfflineStateError> {
         let mut disk = DataDisk::new(data);
         // The snapshots first: of a running node the log reaches back to those that were there.
-        let loaded = snapshot::load(&mut disk, SNAPSHOT_FOLDER).map_err(KeptError::Snapshots)?;
+        let loaded =
+            snapshot::load(&mut disk, SNAPSHOT_FOLDER).map_err(OfflineStateError::Snapshots)?;
         let snapshots =
-            snapshot::indices(&mut disk, SNAPSHOT_FOLDER).map_err(KeptError::Snapshots)?;
-        let (mut log, damage) = log::read(&mut disk, LOG_FOLDER).map_err(KeptError::Log)?;
+            snapshot::indices(&mut disk, SNAPSHOT_FOLDER).map_err(OfflineStateError::Snapshots)?;
+        let (mut log, damage) = log::read(&mut disk, LOG_FOLDER).map_err(OfflineStateError::Log)?;
         if let Some(damage) = damage {
-            return Err(KeptError::Damaged(damage));
+            return Err(OfflineStateError::Damaged(damage));
         }
         if log.hard_state == HardState::default() && log.entries.is_empty() {
-            return Err(KeptError::LogGone);
+            return Err(OfflineStateError::LogGone);
         }
         let floor = log.floor.index;
-        let newest = loaded.snapshot.ok_or(KeptError::NoSnapshot { floor })?;
+        let newest = loaded.snapshot.ok_or(OfflineStateError::NoSnapshot { floor })?;
         let mark = newest.meta.mark;
         if mark.index >= floor && !has(&log, mark) {
             // It came from a leader; the next start begins the log anew behind it.
@@ -183,7 +184,7 @@ impl OfflineState {
     ///
     /// # Errors
     /// The snapshot is no State.
-    pub fn cluster_name(&self) -> Result<String, KeptError> {
+    pub fn cluster_name(&self) -> Result<String, OfflineStateError> {
         self.begin_with(&self.newest).map(|replayed| replayed.state.cluster.name)
     }
 
@@ -201,15 +202,15 @@ impl OfflineState {
     /// State at exactly this index, which must be known to be committed.
     ///
     /// # Errors
-    /// [`KeptError::NotCommitted`], [`KeptError::TooOld`], or what is wrong with the folder.
-    pub fn committed_at(&self, index: u64, own: u64) -> Result<Replayed, KeptError> {
+    /// [`OfflineStateError::NotCommitted`], [`OfflineStateError::TooOld`], or what is wrong with the folder.
+    pub fn committed_at(&self, index: u64, own: u64) -> Result<Replayed, OfflineStateError> {
         if index <= self.known_committed() {
             return self.at(index);
         }
         let newest = self.newest_committed(own)?.state.applied;
         if index > newest {
             let last = self.last();
-            return Err(KeptError::NotCommitted { wanted: index, known: newest, last });
+            return Err(OfflineStateError::NotCommitted { wanted: index, known: newest, last });
         }
         self.at(index)
     }
@@ -219,7 +220,7 @@ impl OfflineState {
     ///
     /// # Errors
     /// What is wrong with the folder.
-    pub fn newest_committed(&self, own: u64) -> Result<Replayed, KeptError> {
+    pub fn newest_committed(&self, own: u64) -> Result<Replayed, OfflineStateError> {
         let mut replayed = self.at(self.known_committed())?;
         for entry in self.behind(replayed.state.applied) {
             let alone = replayed.state.voters().all(|(_, member)| member.raft_id == own);
@@ -235,28 +236,28 @@ impl OfflineState {
     ///
     /// # Errors
     /// What is wrong with the folder.
-    pub fn everything(&self) -> Result<Replayed, KeptError> {
+    pub fn everything(&self) -> Result<Replayed, OfflineStateError> {
         self.at(self.last())
     }
 
-    fn at(&self, index: u64) -> Result<Replayed, KeptError> {
+    fn at(&self, index: u64) -> Result<Replayed, OfflineStateError> {
         let mut replayed = self.snapshot_below(index)?;
         let (oldest, floor) = (replayed.state.applied, self.log.floor.index);
         if oldest < index && oldest < floor {
-            return Err(KeptError::TooOld { wanted: index, oldest, floor });
+            return Err(OfflineStateError::TooOld { wanted: index, oldest, floor });
         }
         for entry in self.behind(oldest).iter().take_while(|entry| entry.index <= index) {
             replayed.step(entry)?;
         }
         if replayed.state.applied < index {
             let (known, last) = (replayed.state.applied, self.last());
-            return Err(KeptError::NotCommitted { wanted: index, known, last });
+            return Err(OfflineStateError::NotCommitted { wanted: index, known, last });
         }
         Ok(replayed)
     }
 
     /// The newest whole snapshot at or below an index, if the log reaches back to it.
-    fn snapshot_below(&self, index: u64) -> Result<Replayed, KeptError> {
+    fn snapshot_below(&self, index: u64) -> Result<Replayed, OfflineStateError> {
         let mut disk = self.disk.clone();
         let floor = self.log.floor.index;
         let newest = self.newest.meta.mark.index;
@@ -268,20 +269,20 @@ impl OfflineState {
             let found = match snapshot::read(&mut disk, &snapshot_path(SNAPSHOT_FOLDER, at)) {
                 Ok(found) => found,
                 Err(SnapshotError::Damaged { .. }) => continue,
-                Err(error) => return Err(KeptError::Snapshots(error)),
+                Err(error) => return Err(OfflineStateError::Snapshots(error)),
             };
             oldest = at;
             if at <= index {
                 return self.begin_with(&found);
             }
         }
-        Err(KeptError::TooOld { wanted: index, oldest, floor })
+        Err(OfflineStateError::TooOld { wanted: index, oldest, floor })
     }
 
-    fn begin_with(&self, snapshot: &Snapshot) -> Result<Replayed, KeptError> {
+    fn begin_with(&self, snapshot: &Snapshot) -> Result<Replayed, OfflineStateError> {
         let index = snapshot.meta.mark.index;
         let state = tiebeam_core::snapshot::decode(&snapshot.body)
-            .map_err(|source| KeptError::State { index, source })?;
+            .map_err(|source| OfflineStateError::State { index, source })?;
         Ok(Replayed { from: state.chain, state, records: Vec::new() })
     }
 
@@ -306,17 +307,17 @@ fn has(log: &Recovered, mark: LogPosition) -> bool {
 
 impl Replayed {
     /// Applies the next entry.
-    fn step(&mut self, entry: &Entry) -> Result<(), KeptError> {
+    fn step(&mut self, entry: &Entry) -> Result<(), OfflineStateError> {
         let Entry { index, term, .. } = *entry;
         let decoded = |bytes: &[u8]| {
-            Proposal::decode(bytes).map_err(|source| KeptError::Entry { index, source })
+            Proposal::decode(bytes).map_err(|source| OfflineStateError::Entry { index, source })
         };
         let (role, proposal) = match entry.kind {
             EntryKind::Empty => (None, None),
             EntryKind::Normal => (None, Some(decoded(&entry.payload)?)),
             EntryKind::Conf => {
                 let (change, context) = decode_change(&entry.payload)
-                    .map_err(|source| KeptError::Change { index, source })?;
+                    .map_err(|source| OfflineStateError::Change { index, source })?;
                 (Some(role(change)), Some(decoded(&context)?))
             }
         };
@@ -326,10 +327,10 @@ impl Replayed {
             Some(role) => state.apply_conf(index, term, role, proposal.as_ref()).1,
             None => state.apply(index, term, proposal.as_ref()).1,
         }));
-        let effects = effects.map_err(|_| KeptError::Panicked { index })?;
+        let effects = effects.map_err(|_| OfflineStateError::Panicked { index })?;
         let level = state.feature_level;
         if level > FEATURE_LEVEL {
-            return Err(KeptError::Level { index, level });
+            return Err(OfflineStateError::Level { index, level });
         }
         self.records.extend(effects.into_iter().filter_map(|effect| match effect {
             Effect::Archive(archived, _) => Some(archived),
@@ -372,10 +373,13 @@ mod tests {
         let digests: Vec<_> =
             (1..=5).map(|at| before.committed_at(at, own).unwrap().state.digest()).collect();
         let beyond = before.committed_at(6, own).unwrap_err();
-        assert!(matches!(beyond, KeptError::NotCommitted { known: 5, last: 5, .. }), "{beyond}");
+        assert!(
+            matches!(beyond, OfflineStateError::NotCommitted { known: 5, last: 5, .. }),
+            "{beyond}"
+        );
         // To another member it is not known to be.
         let other = before.committed_at(5, own + 1).unwrap_err();
-        assert!(matches!(other, KeptError::NotCommitted { known: 3, .. }), "{other}");
+        assert!(matches!(other, OfflineStateError::NotCommitted { known: 3, .. }), "{other}");
         take_snapshot(data);
         append(data, entries(200), 9);
         let after = OfflineState::read(data).unwrap();
@@ -384,6 +388,6 @@ mod tests {
         }
         take_snapshot(data);
         let old = OfflineState::read(data).unwrap().committed_at(4, own).unwrap_err();
-        assert!(matches!(old, KeptError::TooOld { wanted: 4, oldest: 5, .. }), "{old}");
+        assert!(matches!(old, OfflineStateError::TooOld { wanted: 4, oldest: 5, .. }), "{old}");
     }
 }

@@ -116,10 +116,10 @@ async fn serve(
     let settings = engine.settings.load_full();
     serve_images(&engine).await?;
     let listening = listen(&engine.data, &settings, &engine.tls, &front).await?;
-    tell_of_the_start(&engine);
+    report_start(&engine);
     tasks::spawn_all(&engine, &parts.raft, ssl_revision);
     notify("READY=1");
-    tasks::spawn(&engine, "systemd-status", tell_status(engine.clone()));
+    tasks::spawn(&engine, "systemd-status", report_status(engine.clone()));
     tracing::info!(
         // Scripts wait for this line: the name in it stays, wherever the code is.
         target: "tiebeamd::node",
@@ -163,7 +163,7 @@ fn seen(engine: &Engine, event: &str, reason: &str, text: String) -> ObservedEve
 }
 
 /// Keeps that this node started, and how its last run ended; and has it say why, should it fail.
-fn tell_of_the_start(engine: &Arc<Engine>) {
+fn report_start(engine: &Arc<Engine>) {
     let (last, there) = last_run::begin(&engine.data);
     let there = there.map(|there| format!(", last there at {there}")).unwrap_or_default();
     // Versions before feature level 3 left no note.
@@ -192,7 +192,7 @@ async fn hand_over(engine: &Engine) {
 }
 
 /// Tells systemd what this node is, as it changes.
-async fn tell_status(engine: Arc<Engine>) {
+async fn report_status(engine: Arc<Engine>) {
     let mut role = engine.role.clone();
     loop {
         let now = *role.borrow_and_update();

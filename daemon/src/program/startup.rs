@@ -40,7 +40,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Pause between two looks whether this node has caught up.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_AGAIN: Duration = Duration::from_millis(20);
 
 /// What has to be stopped in order, at the end.
 pub struct RunningNode {
@@ -244,7 +244,7 @@ fn open_host(data: &Path, settings: &Settings) -> Result<(Host, Vec<RecoveredCom
 async fn stop_forgotten(engine: Arc<Engine>, found: Vec<RecoveredCommand>) {
     while !engine.cluster.is_caught_up() {
         tokio::select! {
-            () = tokio::time::sleep(LOOK_AGAIN) => {}
+            () = tokio::time::sleep(POLL_AGAIN) => {}
             () = engine.stop.cancelled() => return,
         }
     }

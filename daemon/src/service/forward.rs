@@ -20,7 +20,7 @@ use tokio::time::Instant;
 const MASTER_WAIT: Duration = Duration::from_secs(6);
 
 /// Pause between two looks.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_AGAIN: Duration = Duration::from_millis(50);
 
 /// Longest time that a call which waits for nothing may take on the master.
 const CALL_WAIT: Duration = Duration::from_secs(12);
@@ -182,7 +182,7 @@ pub async fn call_master(
                 let text = "there is no master to take this call";
                 return Err(RpcError::new(ErrorCode::NoMaster, text));
             }
-            _ => tokio::time::sleep(LOOK_AGAIN).await,
+            _ => tokio::time::sleep(POLL_AGAIN).await,
         }
         note_waited(method, &mut forwarded.params, begun.elapsed());
     }

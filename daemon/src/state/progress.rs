@@ -37,40 +37,40 @@ impl ProgressUpdate {
 /// What jobs say.
 #[derive(Default)]
 pub struct Progress {
-    said: Mutex<Said>,
+    progress_log: Mutex<ProgressLog>,
     count: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-struct Said {
+struct ProgressLog {
     last: HashMap<String, (u8, String)>,
     words: VecDeque<ProgressUpdate>,
 }
 
 impl Progress {
-    fn said(&self) -> MutexGuard<'_, Said> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
+    fn progress_log(&self) -> MutexGuard<'_, ProgressLog> {
+        self.progress_log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes a word.
     pub fn note(&self, word: ProgressUpdate) {
         let word = ProgressUpdate { percent: word.percent.min(100), ..word };
-        let mut said = self.said();
-        if said.last.len() >= JOBS_MAX {
-            said.last.clear();
+        let mut progress_log = self.progress_log();
+        if progress_log.last.len() >= JOBS_MAX {
+            progress_log.last.clear();
         }
-        said.last.insert(word.job.clone(), (word.percent, word.text.clone()));
-        if said.words.len() >= WORDS_MAX {
-            said.words.pop_front();
+        progress_log.last.insert(word.job.clone(), (word.percent, word.text.clone()));
+        if progress_log.words.len() >= WORDS_MAX {
+            progress_log.words.pop_front();
         }
-        said.words.push_back(word);
+        progress_log.words.push_back(word);
         // Under the lock, so that count and words fit.
         self.count.send_modify(|count| *count += 1);
     }
 
     /// How far a job said it is.
     pub fn of(&self, job: &str) -> Option<(u8, String)> {
-        self.said().last.get(job).cloned()
+        self.progress_log().last.get(job).cloned()
     }
 
     /// How many words there were.
@@ -85,11 +85,11 @@ impl Progress {
 
     /// The words after the first `heard`, as far as they are kept, and how many there are now.
     pub fn after(&self, heard: u64) -> (Vec<ProgressUpdate>, u64) {
-        let said = self.said();
+        let progress_log = self.progress_log();
         let count = self.count();
         let new = usize::try_from(count.saturating_sub(heard)).unwrap_or(usize::MAX);
-        let known = said.words.len().saturating_sub(new);
-        (said.words.iter().skip(known).cloned().collect(), count)
+        let known = progress_log.words.len().saturating_sub(new);
+        (progress_log.words.iter().skip(known).cloned().collect(), count)
     }
 }
 

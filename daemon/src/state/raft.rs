@@ -316,7 +316,7 @@ impl RaftThread {
         }
         self.tell_at = None;
         for to in self.node.untold().collect::<Vec<_>>() {
-            self.node.receive(Input::TellCommit { to });
+            self.node.receive(Input::SendCommit { to });
         }
         true
     }

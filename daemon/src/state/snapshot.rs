@@ -38,16 +38,16 @@ const EVERY_BYTES: u64 = 64 << 20;
 
 /// The turn of the one snapshot that is being taken. It ends with the value, so also with a thread
 /// that was never started.
-struct Turn(Arc<AtomicBool>);
+struct SnapshotGuard(Arc<AtomicBool>);
 
-impl Turn {
+impl SnapshotGuard {
     /// `None` while another one has it.
-    fn take(busy: &Arc<AtomicBool>) -> Option<Turn> {
-        (!busy.swap(true, Ordering::AcqRel)).then(|| Turn(busy.clone()))
+    fn take(busy: &Arc<AtomicBool>) -> Option<SnapshotGuard> {
+        (!busy.swap(true, Ordering::AcqRel)).then(|| SnapshotGuard(busy.clone()))
     }
 }
 
-impl Drop for Turn {
+impl Drop for SnapshotGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -128,7 +128,7 @@ impl Snapshotter {
     /// While one follows the other none is, and they would fill the disk.
     pub fn prune(&self) {
         // One that is being taken sees to it at its end.
-        let Some(_turn) = Turn::take(&self.busy) else { return };
+        let Some(_turn) = SnapshotGuard::take(&self.busy) else { return };
         let all = snapshot::indices(&mut DataDisk::new(&self.data), SNAPSHOT_FOLDER);
         for index in all.unwrap_or_default().into_iter().rev().skip(SNAPSHOTS_KEPT) {
             // What stays takes room and nothing else.
@@ -139,7 +139,7 @@ impl Snapshotter {
     /// Takes a snapshot, unless one is being taken.
     pub fn take_now(&mut self, state: &State) {
         let Chain { floor_index: floor, reads_below, .. } = state.chain;
-        let Some(turn) = Turn::take(&self.busy) else { return };
+        let Some(turn) = SnapshotGuard::take(&self.busy) else { return };
         (self.entries, self.bytes, self.floor) = (0, 0, floor);
         self.last = Some(Instant::now());
         let record = state.chain.index;
@@ -213,11 +213,11 @@ mod tests {
     #[test]
     fn a_snapshot_that_is_never_begun_leaves_its_turn_to_the_next_one() {
         let busy = Arc::default();
-        let turn = Turn::take(&busy).expect("nobody has it");
-        assert!(Turn::take(&busy).is_none());
+        let turn = SnapshotGuard::take(&busy).expect("nobody has it");
+        assert!(SnapshotGuard::take(&busy).is_none());
         // Larger than any address space: there is no such thread, and what it was given goes.
         let thread = std::thread::Builder::new().stack_size(usize::MAX / 4);
         assert!(thread.spawn(move || drop(turn)).is_err());
-        assert!(Turn::take(&busy).is_some());
+        assert!(SnapshotGuard::take(&busy).is_some());
     }
 }

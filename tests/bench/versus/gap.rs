@@ -25,9 +25,9 @@ const AGAIN: Duration = Duration::from_millis(5);
 /// Members of which the leader can be killed.
 pub trait Members {
     /// How they are written to.
-    type Door: Door;
+    type Endpoint: Endpoint;
     /// The way in, for one client.
-    fn endpoint(&self) -> Self::Door;
+    fn endpoint(&self) -> Self::Endpoint;
     /// The leader's place.
     async fn leader(&self) -> usize;
     /// kill -9.
@@ -37,7 +37,7 @@ pub trait Members {
 }
 
 /// How one client writes.
-pub trait Door: Send + 'static {
+pub trait Endpoint: Send + 'static {
     /// An open connection to one member.
     type Connection: Send;
     /// Connects to a member, any of them; nothing if it is not there.
@@ -102,7 +102,12 @@ pub async fn of(members: &mut impl Members, kills: usize) -> Vec<Duration> {
 }
 
 /// One client: writes on a connection until that fails, then goes on to the next member.
-async fn write<D: Door>(endpoint: D, client: usize, stop: Arc<AtomicBool>, successes: Successes) {
+async fn write<D: Endpoint>(
+    endpoint: D,
+    client: usize,
+    stop: Arc<AtomicBool>,
+    successes: Successes,
+) {
     let timeout = Duration::from_millis(TIMEOUTS_MS[client]);
     let mut nth = client;
     let mut number = 0;
@@ -123,7 +128,7 @@ async fn write<D: Door>(endpoint: D, client: usize, stop: Arc<AtomicBool>, succe
 }
 
 impl Members for Nodes {
-    type Door = Vec<Connector>;
+    type Endpoint = Vec<Connector>;
 
     fn endpoint(&self) -> Vec<Connector> {
         self.connectors()
@@ -142,7 +147,7 @@ impl Members for Nodes {
     }
 }
 
-impl Door for Vec<Connector> {
+impl Endpoint for Vec<Connector> {
     type Connection = Connection;
 
     async fn connect(&self, nth: usize) -> Option<Connection> {
@@ -155,7 +160,7 @@ impl Door for Vec<Connector> {
 }
 
 impl Members for Etcd {
-    type Door = tokio_rustls::TlsConnector;
+    type Endpoint = tokio_rustls::TlsConnector;
 
     fn endpoint(&self) -> tokio_rustls::TlsConnector {
         self.tls()
@@ -174,7 +179,7 @@ impl Members for Etcd {
     }
 }
 
-impl Door for tokio_rustls::TlsConnector {
+impl Endpoint for tokio_rustls::TlsConnector {
     type Connection = grpc::Connection;
 
     async fn connect(&self, nth: usize) -> Option<grpc::Connection> {

@@ -3,7 +3,7 @@
 use super::principals::{Crowd, Rank};
 use serde_json::json;
 use std::fmt::Write;
-use tiebeam_tests::raw_connection::Door;
+use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode};
 
@@ -105,7 +105,7 @@ const ENDPOINTS: [HttpEndpoint; 34] = [
 ];
 
 #[test]
-fn every_http_door_for_every_person() {
+fn every_http_endpoint_for_every_principal() {
     let crowd = Crowd::gather(TestNode::start(Options::default()));
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "job_list"}).to_string();
     let mut wrong = Vec::new();
@@ -138,7 +138,7 @@ fn peers_only(node: &TestNode) {
     let (chain, key) = super::principals::user_certificate(node, "u_exausers");
     for own in [None, Some(Certificate { chain: &chain, key: &key })] {
         let endpoint =
-            Door::new(node.address, &node.ca_file, "tiebeam-peer/1", own).expect("a door");
+            RawEndpoint::new(node.address, &node.ca_file, "tiebeam-peer/1", own).expect("a door");
         let answered = endpoint.open().and_then(|mut wire| {
             wire.request("POST", "/", &node.admin(), &[], b"{}").map(|reply| reply.status)
         });

@@ -8,7 +8,7 @@ mod slow;
 
 use serde_json::json;
 use std::io::{Read, Write};
-use tiebeam_tests::raw_connection::Door;
+use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::{Login, Options, Reply, TestNode};
 
 /// What stands at the start of a line if a client could begin one in the log.
@@ -34,8 +34,8 @@ fn node() -> TestNode {
     TestNode::start(Options::default().set("log.level", "debug"))
 }
 
-fn endpoint(node: &TestNode) -> Door {
-    Door::new(node.address, &node.ca_file, "http/1.1", None).expect("a door")
+fn endpoint(node: &TestNode) -> RawEndpoint {
+    RawEndpoint::new(node.address, &node.ca_file, "http/1.1", None).expect("a door")
 }
 
 /// The node is the same process and answers; every line of its log is one that it wrote.

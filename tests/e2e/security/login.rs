@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use tiebeam_proto::time::Time;
-use tiebeam_tests::raw_connection::Door;
+use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::{Login, Options, TestNode};
 
 /// An answer to a failed login comes no later than this; the machine may be busy, so what is
@@ -16,12 +16,12 @@ const REFUSED_WITHIN: Duration = Duration::from_secs(8);
 /// The slow-down of the fourth failure in a row, less what a clock may differ.
 const SLOWED: Duration = Duration::from_millis(1700);
 
-fn endpoint(node: &TestNode) -> Door {
-    Door::new(node.address, &node.ca_file, "http/1.1", None).expect("a door")
+fn endpoint(node: &TestNode) -> RawEndpoint {
+    RawEndpoint::new(node.address, &node.ca_file, "http/1.1", None).expect("a door")
 }
 
 /// The status of a call with this login from this address, and how long it took.
-fn knock(endpoint: &Door, source: Ipv4Addr, login: &Login) -> (u16, Duration) {
+fn knock(endpoint: &RawEndpoint, source: Ipv4Addr, login: &Login) -> (u16, Duration) {
     let mut wire = endpoint.entered_from(source).open().expect("a connection");
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_state"}).to_string();
     let began = Instant::now();
@@ -31,7 +31,7 @@ fn knock(endpoint: &Door, source: Ipv4Addr, login: &Login) -> (u16, Duration) {
 
 /// As [`knock`], from networks that were not used before, and again while too many logins wait to
 /// be verified: that is 503 and says nothing about this one.
-fn knock_until_heard(endpoint: &Door, login: &Login) -> (u16, Duration) {
+fn knock_until_heard(endpoint: &RawEndpoint, login: &Login) -> (u16, Duration) {
     let began = Instant::now();
     loop {
         let (status, _) = knock(endpoint, new_network(), login);

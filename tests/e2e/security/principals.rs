@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tiebeam_core::schema::BUILT_IN_GROUPS;
 use tiebeam_proto::time::Time;
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::raw_connection::Door;
+use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode, Wire, need};
 use tiebeamd::local::ca::{self, Authority};
@@ -59,7 +59,7 @@ impl Rank {
 }
 
 enum Way {
-    Tls(Door),
+    Tls(RawEndpoint),
     Unix(PathBuf),
     /// A process of another user that passes bytes on to the socket.
     Relay(SocketAddr),
@@ -148,7 +148,8 @@ impl Crowd {
 
 /// Makes everybody on `node`, the master; they come to `front`.
 fn gather_before(node: &TestNode, front: &TestNode) -> (Vec<Person>, Option<Relay>) {
-    let endpoint = Door::new(front.address, &front.ca_file, "http/1.1", None).expect("a door");
+    let endpoint =
+        RawEndpoint::new(front.address, &front.ca_file, "http/1.1", None).expect("a door");
     let names: Vec<&str> = BUILT_IN_GROUPS.iter().map(|(name, _)| *name).collect();
     let titles: Vec<&str> = GROUPS.iter().map(|(title, _, _)| *title).collect();
     assert_eq!(titles, names, "each default group has its user here");
@@ -224,7 +225,7 @@ fn dead_logins(node: &TestNode) -> impl Iterator<Item = (&'static str, Login)> {
 }
 
 /// Who comes with a certificate: a node, whom it logs in as nobody, and a user.
-fn holders(node: &TestNode, front: &TestNode, endpoint: &Door) -> Vec<Person> {
+fn holders(node: &TestNode, front: &TestNode, endpoint: &RawEndpoint) -> Vec<Person> {
     let changes = json!({"ssl": {"cert_verify": "optional"}});
     node.output("general_settings", json!({"changes": changes}));
     let keys = Keys::load(&front.data).expect("the node's keys");
@@ -235,7 +236,8 @@ fn holders(node: &TestNode, front: &TestNode, endpoint: &Door) -> Vec<Person> {
     let (user_chain, user_key) = user_certificate(node, "u_exausers");
     let person = |title, user, rank, chain: &str, key: &str| {
         let own = Some(Certificate { chain, key });
-        let endpoint = Door::new(endpoint.address, &node.ca_file, "http/1.1", own).expect("a door");
+        let endpoint =
+            RawEndpoint::new(endpoint.address, &node.ca_file, "http/1.1", own).expect("a door");
         let way = Way::Tls(endpoint);
         Person { title, user, rank, login: Login::None, moves: false, way }
     };

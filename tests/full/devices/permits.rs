@@ -87,7 +87,7 @@ fn by_command_line(school: &School) {
 }
 
 #[test]
-fn a_holder_sees_does_and_counts_one_group_at_every_door() {
+fn a_holder_sees_does_and_counts_one_group_at_every_endpoint() {
     let Some(school) = School::open(1, 2, &[]) else { return };
     is_forbidden(&school.bob_asks("device_status", json!({})));
     school.permit(MARK, json!({"uses": 20}));
@@ -125,9 +125,9 @@ fn for_a_holder_other_devices_are_like_those_that_do_not_exist() {
 
     let foreign = node.exec("device_run", task("vault1", "mark"))["result_jobid"].take();
     let foreign = foreign.as_str().expect("an id");
-    let is_told = |past: &Value| past.to_string().contains(foreign);
+    let is_reported = |past: &Value| past.to_string().contains(foreign);
     eventually("the act is told", || {
-        pasts(&school, &node.admin()).iter().all(is_told).then_some(())
+        pasts(&school, &node.admin()).iter().all(is_reported).then_some(())
     });
     for past in pasts(&school, &school.bob) {
         omits(&past, &[&format!("\"{foreign}\""), &format!("({foreign})"), "mark"]);

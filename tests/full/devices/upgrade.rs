@@ -96,7 +96,7 @@ fn older_member(lab: &Lab) -> (TestNode, Redfish) {
 
 #[test]
 #[ignore = "needs an older program; see the head of this file"]
-fn an_upgrade_while_the_bmc_owes_its_answer() {
+fn an_upgrade_while_a_request_to_the_bmc_is_open() {
     let Some(lab) = Lab::open(&[]) else { return };
     let (mut node, bmc) = older_member(&lab);
     node.kill9();

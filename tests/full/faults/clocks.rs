@@ -26,7 +26,7 @@ fn shift(node: &mut TestNode, how: &str) {
 
 /// Waits until the node at this place has an event of its kind about a node.
 #[track_caller]
-fn is_told(site: &Site, place: usize, node: usize, change: &str) {
+fn is_reported(site: &Site, place: usize, node: usize, change: &str) {
     let (here, admin) = (site.node(place), site.cluster.admin());
     let follow = json!([{"kinds": ["node"], "since": "0.0"}]);
     let id = here.call(&admin, "subscribe", follow).expect("it is the master");
@@ -75,7 +75,7 @@ fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_told_of() {
     assert_eq!(info["master"], 11 + led as u64, "{info}");
     assert!(info["health"].to_string().contains("clock"), "{info}");
     // It is said once, to everybody who follows.
-    is_told(&site, led, 11 + place, "clock_suspect");
+    is_reported(&site, led, 11 + place, "clock_suspect");
     // Another restart of another node: certificates of both sides are taken.
     let other = site.others(place)[1];
     site.cluster.nodes[other].kill9();
@@ -113,10 +113,10 @@ fn a_master_s_clock_that_somebody_accepts_is_trusted() {
     eventually("its clock is suspect", || (suspect(&site) == Some(1)).then_some(()));
     site.cluster.output("master_change", json!({"nids": [11 + place]}));
     let led = site.master_among(&[place]);
-    is_told(&site, led, 11 + place, "clock_suspect");
+    is_reported(&site, led, 11 + place, "clock_suspect");
     let accepted = site.cluster.output("clock_accept", json!({}));
     assert_eq!(accepted["node"], 11 + place, "{accepted}");
-    is_told(&site, led, 11 + place, "clock_trusted");
+    is_reported(&site, led, 11 + place, "clock_trusted");
     assert_eq!(suspect(&site), Some(0));
     site.compare();
 }
@@ -173,7 +173,7 @@ fn a_hand_edit_on_any_node_is_kept_aside_and_put_back() {
         assert!(health(site.node(place)).is_some_and(|about| about["ready"] == true));
     }
     let master = site.cluster.master();
-    (0..3).for_each(|place| is_told(&site, master, 11 + place, "hand_edit"));
+    (0..3).for_each(|place| is_reported(&site, master, 11 + place, "hand_edit"));
     let value = site.cluster.output("config_get", json!({"path": "app/a"}));
     assert_eq!(value, "as-published", "an edit has no effect");
     site.compare();

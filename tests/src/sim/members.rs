@@ -23,7 +23,7 @@ use tiebeam_replica::env::mem::{CrashMode, MemDisk};
 use tiebeam_replica::membership::Change;
 
 /// Time between two looks at where a change is, in microseconds.
-const LOOK_EVERY_US: u64 = 150_000;
+const POLL_INTERVAL_US: u64 = 150_000;
 /// Entries that a learner may lack when it becomes a voter.
 const NEAR: u64 = 50;
 
@@ -72,7 +72,7 @@ impl Simulation {
 
     fn begins(&mut self, course: Course) {
         self.course = Some(course);
-        self.after(LOOK_EVERY_US, Event::Swap);
+        self.after(POLL_INTERVAL_US, Event::Swap);
     }
 
     /// A disk is gone for good, and what is left of it is in its place, if no other one is gone
@@ -189,7 +189,7 @@ impl Simulation {
     /// The next step of a change of members.
     pub(super) fn swap_goes_on(&mut self) -> Result<(), Halt> {
         let Some(course) = self.course else { return Ok(()) };
-        self.after(LOOK_EVERY_US, Event::Swap);
+        self.after(POLL_INTERVAL_US, Event::Swap);
         let Some(master) = self.master() else { return Ok(()) };
         let at = course.at();
         let step = match course {

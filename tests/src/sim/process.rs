@@ -267,7 +267,7 @@ impl Process {
     /// Tells the members what is committed.
     pub(super) fn tell_commits(&mut self) {
         for to in self.untold() {
-            self.receive(Input::TellCommit { to });
+            self.receive(Input::SendCommit { to });
         }
     }
 

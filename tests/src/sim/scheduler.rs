@@ -19,7 +19,7 @@ use tiebeam_core::{Job, State};
 use tiebeam_executor::command::{self, CommandRefusal, IntentOutcome};
 use tiebeam_executor::run::{self, ClockReading, JobDriver, RunAction};
 use tiebeam_executor::scheduler::{
-    LOOK_EVERY_US, NextWakeup, Scheduler, SchedulerAction, SchedulerInput,
+    NextWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerInput,
 };
 use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::{Outcome, canonical, time::Time};
@@ -123,7 +123,7 @@ impl Simulation {
 
     /// Looks now and then without being told: deadlines.
     pub(super) fn look(&mut self, at: usize) -> Result<(), Halt> {
-        self.after_in_life(at, LOOK_EVERY_US, Event::Look);
+        self.after_in_life(at, POLL_INTERVAL_US, Event::Look);
         self.run_scheduler(at)
     }
 

@@ -72,8 +72,8 @@ def test_the_target_of_openbmc_is_its_manager_and_the_image_that_runs(site):
     bmc.tree[MANAGER]["Links"] = {"ActiveSoftwareImage": link(f"{INVENTORY}/5d0869c4")}
     fits = {"models": ["open"], "targets": ["BMC image"]}
     site.image("5d0869c4", "2.0", component="bmc", fits=fits)
-    wish = {"devices": bmc.name, "unseen": True, "no_way_back": True}
-    [row] = site.cluster.output("firmware_update", wish)["rows"]
+    selection = {"devices": bmc.name, "unseen": True, "no_way_back": True}
+    [row] = site.cluster.output("firmware_update", selection)["rows"]
     assert (row["target"], row["from"], row["result"]) == ("BMC image", "1.0", "updated")
     assert bmc.posts[0]["Targets"] == [MANAGER]
 

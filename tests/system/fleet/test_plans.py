@@ -28,8 +28,8 @@ def test_to_and_tag_choose_the_image(fleet):
     fleet.image("PSU", "1.10")
     trial = fleet.image("PSU", "3.0", tags=["trial"])
     fleet.image("PSU", "4.0", needs={"from": "2.0"})
-    wishes = [{}, {"to": "oldest"}, {"to": "1.10"}, {"tag": "trial"}, {"to": trial}]
-    rows = [fleet.plan(**wish)["rows"][0] for wish in wishes]
+    selections = [{}, {"to": "oldest"}, {"to": "1.10"}, {"tag": "trial"}, {"to": trial}]
+    rows = [fleet.plan(**selection)["rows"][0] for selection in selections]
     assert [row["to"] for row in rows] == ["2.0", "1.1", "1.10", "3.0", "3.0"]
     assert "plan again" in rows[0]["why"]
     call = ["exec", "firmware_update", "devices:", fleet.devices, "to:", "1.10", "-j"]
@@ -62,7 +62,7 @@ def test_a_plan_names_a_hold_an_open_task_and_a_wrong_clock(fleet, cluster):
     cluster.user("alice", "exaadm").exec("device_hold", {"devices": held.name, "why": "on loan"})
     task = busy.add_task()
     late.clock_off_s = -900
-    result = cluster.exec("firmware_update", fleet.wish()).check()
+    result = cluster.exec("firmware_update", fleet.selection()).check()
     assert counts(result.output) == {"declined": 2, "ready": 1}
     why = unfolded(result.output, "why")
     assert "on loan" in why[held.name, "PSU"] and task["Id"] in why[busy.name, "PSU"]
@@ -74,7 +74,7 @@ def test_a_plan_warns_of_users_on_a_machine_that_it_would_restart(fleet, cluster
     not_restarted = fleet.machine(ssh=True)
     for bmc in (used, not_restarted):
         bmc.host.set_users("alice")
-    result = cluster.exec("firmware_update", fleet.wish()).check()
+    result = cluster.exec("firmware_update", fleet.selection()).check()
     assert counts(result.output) == {"ready": 3}
     [line] = [line for line in result.warnings if "`busy`" in line]
     assert used.name in line and idle.name not in line and not_restarted.name not in line
@@ -107,7 +107,7 @@ def test_a_plan_cannot_be_narrowed_unnoticed_and_a_dry_run_does_nothing(fleet, c
         with pytest.raises(tiebeam.InvalidParameter):
             cluster.exec("firmware_update", more, plan=plan)
     fleet.client.exec("firmware_update", {"plan": plan}, dry_run=True)
-    fleet.client.exec("firmware_update", fleet.wish(unseen=True), dry_run=True)
+    fleet.client.exec("firmware_update", fleet.selection(unseen=True), dry_run=True)
     assert first.posts == second.posts == []
 
 
@@ -120,14 +120,14 @@ def permitted(fleet, devices, **limits):
 def test_a_permit_loses_one_use_for_each_device_whatever_its_targets(fleet):
     bmcs = fleet.machines(3, ["BIOS", "PSU"])
     holder, _ = permitted(fleet, fleet.devices, uses=3)
-    plan = holder.exec("firmware_update", fleet.wish(devices=[bmc.name for bmc in bmcs[:2]]))
+    plan = holder.exec("firmware_update", fleet.selection(devices=[bmc.name for bmc in bmcs[:2]]))
     holder.exec("firmware_update", {"plan": plan.job_id})
     assert [permit["uses"] for permit in holder.exec("permit_list").output] == [1]
-    last = holder.exec("firmware_update", fleet.wish(devices=bmcs[2].name, unseen=True))
+    last = holder.exec("firmware_update", fleet.selection(devices=bmcs[2].name, unseen=True))
     assert counts(last.output) == {"updated": 2}
     fleet.wait_returned()
     with pytest.raises(tiebeam.Forbidden):
-        holder.exec("firmware_update", fleet.wish())
+        holder.exec("firmware_update", fleet.selection())
 
 
 def test_a_permit_covers_neither_other_devices_nor_overrides_nor_parts(fleet):
@@ -137,7 +137,7 @@ def test_a_permit_covers_neither_other_devices_nor_overrides_nor_parts(fleet):
     beyond = [{"devices": other.name}, {"any_device": True, "to": image}, {"unhealthy": True}]
     for more in [*beyond, {"beside": True}, {"tell": "mail"}]:
         with pytest.raises(tiebeam.Forbidden):
-            holder.exec("firmware_update", fleet.wish(devices=own.name, unseen=True) | more)
+            holder.exec("firmware_update", fleet.selection(devices=own.name, unseen=True) | more)
     with pytest.raises(tiebeam.Forbidden):
         holder.exec("firmware_flash", {"device": own.name, "target": "PSU", "image": image})
     for plan in (fleet.plan(), fleet.plan(devices=own.name, unhealthy=True)):
@@ -150,7 +150,7 @@ def test_a_revoked_permit_lets_the_machine_finish_and_no_other_begin(fleet, clus
     first, second = fleet.machines(2, ["BIOS", "PSU"])
     holder, permit = permitted(fleet, fleet.devices)
     writing = first.gate("write")
-    job = holder.start("firmware_update", fleet.wish(unseen=True))
+    job = holder.start("firmware_update", fleet.selection(unseen=True))
     writing.wait()
     cluster.output("permit_revoke", permit=permit)
     writing.open()

@@ -58,15 +58,15 @@ class Fleet:
             self._images[target, version] = name
         return self._images[target, version]
 
-    def wish(self, **params):
+    def selection(self, **params):
         return {"devices": self.devices, "no_way_back": True} | params
 
     def plan(self, **params):
-        return self.cluster.output("firmware_update", self.wish(**params))
+        return self.cluster.output("firmware_update", self.selection(**params))
 
     def begin(self, **params):
         """Starts an update of all machines, and returns the job's id."""
-        return self.cluster.start("firmware_update", self.wish(unseen=True, **params))
+        return self.cluster.start("firmware_update", self.selection(unseen=True, **params))
 
     def update(self, **params):
         return self.cluster.result(self.begin(**params))

@@ -274,7 +274,7 @@ def test_a_wrong_owner_is_named_with_the_chown_that_mends_it(backup):
     ],
     ids=["gzipped", "cut in a header", "cut in a file", "cut in half"],
 )
-def test_a_spoilt_backup_is_refused_in_words(backup, tiebeamd, tmp_path, spoil, words):
+def test_a_corrupt_backup_is_refused_in_words(backup, tiebeamd, tmp_path, spoil, words):
     file, node = tmp_path / "backup", Node(tmp_path, 12)
     file.write_bytes(spoil(backup.read_bytes()))
     ended = tiebeamd("restore", "--from", file, "--without-secrets", node=node, check=False)

@@ -2,7 +2,7 @@
 
 use super::execute::Execute;
 use super::job_result;
-use crate::cli::output::child_jobs::Parts;
+use crate::cli::output::child_jobs::ChildJobLines;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::failure::Failure;
 use crate::cli::output::job_status;
@@ -49,13 +49,17 @@ impl Execute for Follow {
         if self.job.is_none() && !self.last {
             return self.follow_events(session);
         }
-        let parts =
-            (self.parts || session.screen.terminal && !session.screen.json).then(Parts::default);
+        let parts = (self.parts || session.screen.terminal && !session.screen.json)
+            .then(ChildJobLines::default);
         follow_job(&session.job_or_newest(self.job)?, parts, session)
     }
 }
 
-fn follow_job(job: &str, mut parts: Option<Parts>, session: &mut Session) -> Result<Exit, Failure> {
+fn follow_job(
+    job: &str,
+    mut parts: Option<ChildJobLines>,
+    session: &mut Session,
+) -> Result<Exit, Failure> {
     let client = session.client()?;
     let bar = progress::wanted().then(Bar::new);
     let mut seen = Value::Null;

@@ -88,9 +88,9 @@ impl Execute for Logout {
         let mut target = target::resolve(&options, &around)?;
         target.certificate = certificate.or(target.certificate);
         let Some(path) = target.token_file.clone() else {
-            return Err(match target.kept_for {
-                Some(kept_for) => Failure::usage_hint(
-                    format!("the kept login is for {kept_for}"),
+            return Err(match target.cache_key {
+                Some(cache_key) => Failure::usage_hint(
+                    format!("the kept login is for {cache_key}"),
                     "name that cluster by --url and --ca",
                 ),
                 None => Failure::usage("there is no token: nobody is logged in"),

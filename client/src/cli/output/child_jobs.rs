@@ -11,7 +11,7 @@ const LISTED_MAX: usize = 100;
 
 /// What was last printed of each live part, and how deep that part lies.
 #[derive(Debug, Default)]
-pub struct Parts(BTreeMap<String, (usize, String)>);
+pub struct ChildJobLines(BTreeMap<String, (usize, String)>);
 
 fn line(part: &Value, depth: usize, screen: &Screen) -> String {
     if screen.json {
@@ -46,7 +46,7 @@ fn live(whole: &Value, depth: usize) -> Vec<(usize, &Value)> {
     parts.flat_map(|part| [(depth, part)].into_iter().chain(live(part, depth + 1))).collect()
 }
 
-impl Parts {
+impl ChildJobLines {
     /// A line for each part that has ended or moved on since the last `job_info`.
     pub fn news(
         &mut self,

@@ -14,10 +14,10 @@ const ID_WAIT: Duration = Duration::from_secs(2);
 
 /// What an interrupt has to know. A clone is the same.
 #[derive(Clone, Debug, Default)]
-pub struct Interrupt(Arc<Mutex<Known>>);
+pub struct Interrupt(Arc<Mutex<InterruptContext>>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct InterruptContext {
     job: Option<String>,
     bar: Option<ProgressBar>,
     /// The job has ended: what is interrupted is the output.
@@ -42,7 +42,7 @@ impl Interrupt {
         interrupt
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, InterruptContext> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -21,14 +21,14 @@ pub struct Session {
     /// Standard output.
     pub screen: Screen,
     client: Option<blocking::Client>,
-    kept_for: Option<String>,
+    cache_key: Option<String>,
     members: Option<MemberCache>,
 }
 
 impl Session {
     /// A session without a connection.
     pub fn new(options: Options, screen: Screen) -> Session {
-        Session { options, screen, client: None, kept_for: None, members: None }
+        Session { options, screen, client: None, cache_key: None, members: None }
     }
 
     /// The client, made at first use from flags, environment and client file.
@@ -40,7 +40,7 @@ impl Session {
             let around = target::Environment::real(&self.options)?;
             let mut target = target::resolve(&self.options, &around)?;
             // At a socket nobody can log in.
-            self.kept_for = target.kept_for.clone().filter(|_| target.socket.is_none());
+            self.cache_key = target.cache_key.clone().filter(|_| target.socket.is_none());
             self.members = MemberCache::of(&target);
             target.urls.extend(self.members.iter().flat_map(MemberCache::addresses));
             self.client = Some(target.client(&self.options)?);
@@ -57,10 +57,10 @@ impl Session {
 
     /// A command's failure; one for the lack of a login says where the login is that is kept.
     pub fn explained(&self, failure: Failure) -> Failure {
-        let Some(kept_for) = &self.kept_for else { return failure };
+        let Some(cache_key) = &self.cache_key else { return failure };
         match failure {
             Failure::Call(Error::Login { address }) => {
-                target::logged_in_elsewhere(&address, kept_for)
+                target::logged_in_elsewhere(&address, cache_key)
             }
             failure => failure,
         }

@@ -87,7 +87,7 @@ pub struct Target {
     /// password: then it is not shown, for the call would be made as the former.
     pub lent: bool,
     /// What the client file's login is for, if it was left out because this is another cluster.
-    pub kept_for: Option<String>,
+    pub cache_key: Option<String>,
 }
 
 impl Environment {
@@ -212,8 +212,8 @@ impl ClientFile {
 
 /// Why nobody is logged in at an address although the client file names a login: that is for
 /// another cluster.
-pub fn logged_in_elsewhere(address: &str, kept_for: &str) -> Failure {
-    let text = format!("nobody is logged in at {address}: the kept login is for {kept_for}");
+pub fn logged_in_elsewhere(address: &str, cache_key: &str) -> Failure {
+    let text = format!("nobody is logged in at {address}: the kept login is for {cache_key}");
     let hint = format!("`tiebeam login NAME --url {address} --ca FILE` logs in there");
     Failure::Call(Error::Rpc(RpcError::new(ErrorCode::LoginRequired, text).hint(hint)))
 }
@@ -288,7 +288,7 @@ pub fn resolve(options: &Options, around: &Environment) -> Result<Target, Failur
     let login = logins.into_iter().find(|(token, password)| token.is_some() || password.is_some());
     target.lent = other && given.is_none() && login.is_none();
     if !known && given.is_none() && login.is_none() {
-        target.kept_for = file.login_for();
+        target.cache_key = file.login_for();
     }
     target.certificate = given.or(kept);
     (target.token_file, target.password_file) = login.unwrap_or_default();
@@ -417,12 +417,12 @@ mod tests {
         for url in ["n3", "https://n3:20003/", "10.0.0.4"] {
             let own = asked(url, None, false);
             assert!(own.token_file.is_some() && own.certificate.is_some(), "{url}");
-            assert_eq!(own.kept_for, None);
+            assert_eq!(own.cache_key, None);
         }
         for (url, other_ca) in [("n9", false), ("n3:443", false), ("n3", true)] {
             let foreign = asked(url, None, other_ca);
             assert_eq!((foreign.token_file, foreign.certificate), (None, None), "{url}");
-            assert_eq!(foreign.kept_for.as_deref(), Some("n3"));
+            assert_eq!(foreign.cache_key.as_deref(), Some("n3"));
         }
     }
 

@@ -207,14 +207,14 @@ mod tests {
     use super::*;
     use crate::fixture::{apply, archived, state, submission};
     use crate::proposal::Body;
-    use crate::schedule::LOOKED_AT_MAX;
+    use crate::schedule::SCANNED_MAX;
     use tiebeam_proto::record::JobRecord;
     use tiebeam_proto::time::Time;
 
     #[test]
     fn who_waits_beyond_its_deadline_ends_as_late_wherever_it_stands() {
         let mut state = state();
-        let last = LOOKED_AT_MAX as u64 + 1;
+        let last = SCANNED_MAX as u64 + 1;
         for job in 1..=last {
             let deadline_us = if job == last { 1_000 } else { 60_000_000 };
             let call = Submission { deadline_us, ..submission(&state) };

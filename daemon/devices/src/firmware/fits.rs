@@ -22,7 +22,7 @@ pub struct Fits {
 /// The rule that leaves an image out. A later one is nearer to fitting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "each is a list of `fits`")]
-pub enum Misfit {
+pub enum Mismatch {
     Target,
     Maker,
     Id,
@@ -46,16 +46,16 @@ impl Fits {
     }
 
     /// The rule by which the image is not for this item of this machine.
-    pub fn mismatch(&self, system: &System, item: &Item) -> Option<Misfit> {
+    pub fn mismatch(&self, system: &System, item: &Item) -> Option<Mismatch> {
         match self.by_id(item) {
             Some(true) if self.targets.is_empty() || item.is_named_by(&self.targets) => {
                 let needs_model = system.models_share_ids || !self.systems.is_empty();
-                (needs_model && !self.has_model_of(system)).then_some(Misfit::Model)
+                (needs_model && !self.has_model_of(system)).then_some(Mismatch::Model)
             }
-            _ if !item.is_named_by(&self.targets) => Some(Misfit::Target),
-            Some(_) => Some(Misfit::Id),
-            None if self.makers.is_empty() && self.models.is_empty() => Some(Misfit::Id),
-            None if !self.systems.is_empty() && !self.has_model_of(system) => Some(Misfit::Model),
+            _ if !item.is_named_by(&self.targets) => Some(Mismatch::Target),
+            Some(_) => Some(Mismatch::Id),
+            None if self.makers.is_empty() && self.models.is_empty() => Some(Mismatch::Id),
+            None if !self.systems.is_empty() && !self.has_model_of(system) => Some(Mismatch::Model),
             None => {
                 let by_alias = system.alias.as_ref().map(|alias| self.by_name(alias));
                 self.by_name(&system.is).filter(|_| by_alias != Some(None))
@@ -72,11 +72,11 @@ impl Fits {
         by_id.max(pci.map(|pci| is_matched(&self.pci, pci)))
     }
 
-    fn by_name(&self, is: &MachineIdentity) -> Option<Misfit> {
+    fn by_name(&self, is: &MachineIdentity) -> Option<Mismatch> {
         if lacks(&self.makers, is.maker.as_ref()) {
-            return Some(Misfit::Maker);
+            return Some(Mismatch::Maker);
         }
-        lacks(&self.models, is.model.as_ref()).then_some(Misfit::Model)
+        lacks(&self.models, is.model.as_ref()).then_some(Mismatch::Model)
     }
 
     /// Whether the machine is of a model that the image names. The maker's number is the best sign.
@@ -96,12 +96,12 @@ impl Fits {
     }
 
     /// A misfit in words.
-    pub fn explain(&self, mismatch: Misfit, is: &MachineIdentity, item: &Item) -> String {
+    pub fn explain(&self, mismatch: Mismatch, is: &MachineIdentity, item: &Item) -> String {
         let (rule, wanted, found) = match mismatch {
-            Misfit::Target => ("target", &self.targets, Some(&item.target)),
-            Misfit::Maker => ("maker", &self.makers, is.maker.as_ref()),
-            Misfit::Id => ("software id", &self.ids, item.ids().next()),
-            Misfit::Model => ("model", &self.models, is.model.as_ref()),
+            Mismatch::Target => ("target", &self.targets, Some(&item.target)),
+            Mismatch::Maker => ("maker", &self.makers, is.maker.as_ref()),
+            Mismatch::Id => ("software id", &self.ids, item.ids().next()),
+            Mismatch::Model => ("model", &self.models, is.model.as_ref()),
         };
         format!(
             "is for the {rule} {:.200}, not {}",
@@ -146,28 +146,28 @@ mod tests {
         let rom = json!({"target": "ROM", "other_ids": ["g1"], "class": "rom"});
         for (fits, system, item, mismatch) in [
             (json!({"ids": ["159"]}), &r750, &bios, None),
-            (json!({"ids": ["159"], "models": ["* R640"]}), &r750, &bios, Some(Misfit::Model)),
+            (json!({"ids": ["159"], "models": ["* R640"]}), &r750, &bios, Some(Mismatch::Model)),
             (json!({"ids": ["159"], "models": ["* R640"]}), &blade, &bios, None),
             (json!({"ids": ["159"], "systems": ["090e"], "models": ["x"]}), &r750, &bios, None),
             (
                 json!({"ids": ["159"], "systems": ["0716"], "models": ["x"]}),
                 &blade,
                 &bios,
-                Some(Misfit::Model),
+                Some(Mismatch::Model),
             ),
-            (json!({"ids": ["159"], "systems": ["0716"]}), &blade, &bios, Some(Misfit::Model)),
+            (json!({"ids": ["159"], "systems": ["0716"]}), &blade, &bios, Some(Mismatch::Model)),
             (
                 json!({"makers": ["Dell*"], "systems": ["0716"], "targets": ["BIOS"]}),
                 &r750,
                 &bios,
-                Some(Misfit::Model),
+                Some(Mismatch::Model),
             ),
-            (json!({"ids": ["0"]}), &r750, &port, Some(Misfit::Target)),
+            (json!({"ids": ["0"]}), &r750, &port, Some(Mismatch::Target)),
             (json!({"ids": ["1"], "makers": ["Dell*"], "targets": ["NIC"]}), &r750, &port, None),
             (json!({"ids": ["1"], "pci": ["15b3:a2d6:*:*"]}), &r750, &port, None),
-            (json!({"pci": ["15B3:1015:*:*"]}), &r750, &port, Some(Misfit::Target)),
+            (json!({"pci": ["15B3:1015:*:*"]}), &r750, &port, Some(Mismatch::Target)),
             (json!({"ids": ["g1"], "classes": ["rom"]}), &blade, &rom, None),
-            (json!({"ids": ["g1"], "classes": ["cpld"]}), &blade, &rom, Some(Misfit::Target)),
+            (json!({"ids": ["g1"], "classes": ["cpld"]}), &blade, &rom, Some(Mismatch::Target)),
             (
                 json!({"makers": ["cray*"], "models": ["WNC"], "targets": ["ROM"]}),
                 &blade,

@@ -1,6 +1,6 @@
 //! Which image an item gets, and which rule is in the way.
 
-use super::fits::Misfit;
+use super::fits::Mismatch;
 use super::image::{DEFAULT_TAG, Image, Images};
 use super::inventory::Item;
 use super::version::{VersionKey, is_absent};
@@ -104,7 +104,8 @@ impl<'a> Choice<'a> {
     ) -> Option<(Objection, String)> {
         let (to, tag) = (request.to.as_deref(), request.tag.as_deref().unwrap_or(DEFAULT_TAG));
         let is_named = to == Some(name);
-        let counts = |rule: &Misfit| !(is_named && request.any_device) || *rule == Misfit::Target;
+        let counts =
+            |rule: &Mismatch| !(is_named && request.any_device) || *rule == Mismatch::Target;
         if let Some(rule) = image.fits.mismatch(self.system, self.item).filter(counts) {
             return Some((
                 Objection::Fit(rule),
@@ -169,7 +170,7 @@ impl<'a> Choice<'a> {
             }
             (Some(best), _) => Ok((*best, None)),
             (None, Some((rule, _, why)))
-                if named.is_some() || rule > Objection::Fit(Misfit::Target) =>
+                if named.is_some() || rule > Objection::Fit(Mismatch::Target) =>
             {
                 Err(format!("nearest: {why}"))
             }
@@ -205,7 +206,7 @@ impl<'a> Choice<'a> {
 /// A later one is nearer to being chosen.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Objection {
-    Fit(Misfit),
+    Fit(Mismatch),
     Version,
     Tag,
     Step,

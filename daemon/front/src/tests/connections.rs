@@ -45,12 +45,12 @@ async fn a_peer_on_the_client_listener_gets_an_alert() {
 }
 
 /// A door behind which peers find a server of their own, without a greeting.
-struct Door {
+struct TestAcceptor {
     config: Arc<rustls::ServerConfig>,
     entered: Sender<TlsStream<TcpStream>>,
 }
 
-impl PeerAcceptor for Door {
+impl PeerAcceptor for TestAcceptor {
     fn enter(&self, hello: StartHandshake<TcpStream>, _address: SocketAddr) {
         let (config, entered) = (Arc::clone(&self.config), self.entered.clone());
         tokio::spawn(async move {
@@ -65,7 +65,7 @@ async fn peers_have_a_door_of_their_own_even_if_clients_have_all_places() {
     let running = start().await;
     let (entered, mut peers) = channel(1);
     let config = running.server_config("tiebeam-peer/1");
-    running.front.open_to_peers(Arc::new(Door { config, entered }));
+    running.front.open_to_peers(Arc::new(TestAcceptor { config, entered }));
     let mut client = running.tls_stream("http/1.1", None).await;
     let mut places = Vec::new();
     while let Some(place) = running.front.shared.admission.connection() {

@@ -172,7 +172,9 @@ async fn look(
     target: ProbeTarget,
 ) -> Result<BTreeMap<String, DeviceReport>, JobError> {
     let survey = Survey { targets: vec![(target, vec![Check::Bmc])], ..base.clone() };
-    survey::query(run, &run.texts("via"), survey).await.map_err(|miss| JobError::Failed(miss.why))
+    survey::query(run, &run.texts("via"), survey)
+        .await
+        .map_err(|failure| JobError::Failed(failure.why))
 }
 
 /// What is asked at an address. The pin of a device that is registered under that address holds.

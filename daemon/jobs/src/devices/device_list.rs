@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
             _ => Err(RpcError::invalid("by", "give device or group")),
         },
         state_check: params::check_devices,
-        scope: Some(rights::scope_of_look),
+        scope: Some(rights::scope_of_survey),
         since_level: level::DEVICES,
         ..Declaration::READ
     },

@@ -64,7 +64,7 @@ pub(crate) static JOB: Job = Job {
             within(params, "timeout_s", 1..=SLOW_S)
         },
         state_check: check,
-        scope: Some(rights::scope_of_look),
+        scope: Some(rights::scope_of_survey),
         since_level: level::DEVICES,
         ..Declaration::READ
     },
@@ -90,11 +90,11 @@ fn check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), Rp
 
 /// The devices that Slurm has a reason for. An empty table must not stand for a dead controller.
 fn with_reason(
-    said: &BTreeMap<String, Result<DeviceReport, CheckFailure>>,
+    reports: &BTreeMap<String, Result<DeviceReport, CheckFailure>>,
 ) -> Result<Vec<&str>, JobError> {
     let mut names = Vec::new();
-    for (name, finding) in said {
-        let finding = finding.as_ref().map_err(|miss| JobError::failed(&miss.why))?;
+    for (name, finding) in reports {
+        let finding = finding.as_ref().map_err(|failure| JobError::failed(&failure.why))?;
         names.extend(finding.value(&Check::Reason).is_string().then_some(name.as_str()));
     }
     Ok(names)
@@ -112,18 +112,18 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
         max_age_s: run.int("max_age_s").unwrap_or(5).unsigned_abs(),
         ..Survey::default()
     };
-    let mut said = BTreeMap::new();
+    let mut reports = BTreeMap::new();
     if select::items(&params::selectors(params)).any(|item| item.ends_with(SINFO)) {
         let all = params::devices(&registry, &Params::new())?;
-        said = survey::slurm(&run, &all, &limits(QUICK_S)).await;
+        reports = survey::slurm(&run, &all, &limits(QUICK_S)).await;
     }
-    let names = choose(&registry, params, with_reason(&said)?)?;
+    let names = choose(&registry, params, with_reason(&reports)?)?;
     let devices: Vec<Device> =
         names.iter().map(|n| registry.device(n)).collect::<Result<_, _>>()?;
     let columns = query.checks(&devices);
     let is_slow = |c: &Check| c.logs_in() || matches!(c, Check::State | Check::Program(_));
     let base = limits(if columns.iter().any(is_slow) { SLOW_S } else { QUICK_S });
-    let findings = survey::for_table(&run, &registry, (&query, &devices), &base, said).await;
+    let findings = survey::for_table(&run, &registry, (&query, &devices), &base, reports).await;
     let state = run.world().latest_state();
     let adviser = query.is_overview().then(|| Adviser::new(&state, &run, &registry));
     Ok(query.table(&devices, findings, |device, row| {

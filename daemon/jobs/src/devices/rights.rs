@@ -73,7 +73,7 @@ pub(crate) fn visible(state: &State, caller: Principal<'_>) -> Registry {
 }
 
 /// Every permit allows a look; the job then shows only the [`visible`] devices.
-pub(crate) fn scope_of_look(state: &State, caller: Principal<'_>, _: &Params) -> DeviceScope {
+pub(crate) fn scope_of_survey(state: &State, caller: Principal<'_>, _: &Params) -> DeviceScope {
     let permits = state.permits_of(caller.user, caller.now).map(|(id, _)| *id).collect();
     DeviceScope { permits, ..DeviceScope::default() }
 }

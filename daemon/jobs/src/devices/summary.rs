@@ -29,9 +29,9 @@ impl ResultSummary {
         misses: impl Iterator<Item = &'a CheckFailure>,
     ) -> bool {
         let mut faults = Vec::new();
-        for miss in misses {
-            self.reasons.entry(miss.why.clone()).or_default().push(name.to_owned());
-            faults.push(miss.fault);
+        for failure in misses {
+            self.reasons.entry(failure.why.clone()).or_default().push(name.to_owned());
+            faults.push(failure.fault);
         }
         let Some(first) = faults.first() else { return false };
         self.note(

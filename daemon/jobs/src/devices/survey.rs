@@ -47,8 +47,8 @@ pub(crate) async fn query_any(
     let mut first_failure = None;
     for node in members(run, via)? {
         match run.devices().survey(node, survey.clone()).await {
-            Err(miss) if miss.fault == CheckFailureKind::Failed => {
-                first_failure.get_or_insert(miss);
+            Err(failure) if failure.fault == CheckFailureKind::Failed => {
+                first_failure.get_or_insert(failure);
             }
             answer => return Ok((node, answer?)),
         }
@@ -98,8 +98,8 @@ pub(crate) async fn devices(
         for devices in devices.chunks(TARGETS_MAX) {
             asked.push(async move {
                 let found = query(run, via, order(registry, devices, base, checks)).await;
-                found.unwrap_or_else(|miss| {
-                    let missed = |one: &Device| DeviceReport::missed(&checks(one), &miss);
+                found.unwrap_or_else(|failure| {
+                    let missed = |one: &Device| DeviceReport::missed(&checks(one), &failure);
                     devices.iter().map(|one| (one.target.name.clone(), missed(one))).collect()
                 })
             });
@@ -114,16 +114,16 @@ pub(crate) async fn for_table(
     registry: &Registry,
     (query, chosen): (&Query, &[Device]),
     base: &Survey,
-    said: BTreeMap<String, Result<DeviceReport, CheckFailure>>,
+    reports: BTreeMap<String, Result<DeviceReport, CheckFailure>>,
 ) -> BTreeMap<String, DeviceReport> {
     let of_slurm: Vec<Check> = query.checks(chosen).into_iter().filter(Check::asks_slurm).collect();
-    let unasked = if of_slurm.is_empty() || !said.is_empty() { &[] } else { chosen };
+    let unasked = if of_slurm.is_empty() || !reports.is_empty() { &[] } else { chosen };
     let checks = |device: &Device| query.checks(std::slice::from_ref(device));
     let looks = devices(run, registry, chosen, base, &checks);
     let (mut findings, said_now) = join(looks, slurm(run, unasked, base)).await;
-    for (name, said) in said.into_iter().chain(said_now) {
-        let said = said.unwrap_or_else(|miss| DeviceReport::missed(&of_slurm, &miss));
-        findings.entry(name).or_default().cells.extend(said.cells);
+    for (name, reports) in reports.into_iter().chain(said_now) {
+        let reports = reports.unwrap_or_else(|failure| DeviceReport::missed(&of_slurm, &failure));
+        findings.entry(name).or_default().cells.extend(reports.cells);
     }
     findings
 }
@@ -150,15 +150,15 @@ pub(crate) async fn slurm(
         &[Check::Slurm],
         &CheckFailureKind::Failed.because("Slurm has no such node"),
     );
-    let mut said = BTreeMap::new();
+    let mut reports = BTreeMap::new();
     for (devices, answer) in groups.values().zip(answers) {
         for Device { entry, target } in devices {
             let mut names = [&target.name].into_iter().chain(&entry.also);
             let found = answer.as_ref().map(|nodes| names.find_map(|name| nodes.get(name)));
             let found =
                 found.map(|found| found.unwrap_or(&unknown).clone()).map_err(CheckFailure::clone);
-            said.insert(target.name.clone(), found);
+            reports.insert(target.name.clone(), found);
         }
     }
-    said
+    reports
 }

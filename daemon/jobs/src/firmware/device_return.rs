@@ -107,8 +107,10 @@ async fn until_rested(
             seen if machine.call.is_forced => {
                 return Ok(Some(seen.as_ref().map_or(json!({}), versions)));
             }
-            Err(miss) if inventory::is_lasting(&miss) => return Err(JobError::Failed(miss.why)),
-            Err(miss) => miss.to_string(),
+            Err(failure) if inventory::is_lasting(&failure) => {
+                return Err(JobError::Failed(failure.why));
+            }
+            Err(failure) => failure.to_string(),
             Ok(seen) => {
                 match if was == Some("up") {
                     seen.firmware.busy_reason()
@@ -180,10 +182,10 @@ async fn until_host(machine: &DeviceHandle<'_>, serves: bool) -> Result<(), JobE
     let wait = PollTimer::new(machine);
     loop {
         let why = match maintenance::host(machine).await? {
-            Some(Err(miss)) if inventory::is_lasting(&miss) || machine.call.is_forced => {
-                return Err(JobError::Failed(miss.why));
+            Some(Err(failure)) if inventory::is_lasting(&failure) || machine.call.is_forced => {
+                return Err(JobError::Failed(failure.why));
             }
-            Some(Err(miss)) => miss.why,
+            Some(Err(failure)) => failure.why,
             Some(Ok(host)) if !host.is_connected => "vCenter does not reach the host".to_owned(),
             Some(Ok(host)) if serves && (host.is_in_maintenance || host.entering.is_some()) => {
                 let said = host.failure.map(|why| format!(": {why}")).unwrap_or_default();

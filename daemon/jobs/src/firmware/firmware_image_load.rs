@@ -152,7 +152,7 @@ fn bare(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
 async fn read_by_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, JobError> {
     let via = run.param("via").map_or(vec!["all".to_owned()], |_| run.texts("via"));
     let mut failures = Vec::new();
-    for node in survey::members(run, &via).map_err(|miss| JobError::Failed(miss.why))? {
+    for node in survey::members(run, &via).map_err(|failure| JobError::Failed(failure.why))? {
         run.world().progress(0, &format!("node {node} reads"));
         match image_replicas::request(run, node, ImageRequest::Load(Box::new(load.clone()))).await {
             Ok(loaded) => return Ok(loaded),

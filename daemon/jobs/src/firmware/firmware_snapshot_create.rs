@@ -50,7 +50,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct Row<'a> {
+struct SnapshotRow<'a> {
     target: &'a str,
     version: &'a str,
     image: Option<&'a String>,
@@ -78,7 +78,7 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
                 Choice { images: &images, system: &seen.system, item }.image_of(&item.version);
             all.push((
                 device,
-                Row {
+                SnapshotRow {
                     target: &item.target,
                     version: &item.version,
                     image: image.map(|(name, _)| name),

@@ -24,14 +24,14 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"devices": "group:web", "targets": ["BIOS"]}"#],
         groups: rights::LOOKERS,
         state_check: params::check_devices,
-        scope: Some(rights::scope_of_look),
+        scope: Some(rights::scope_of_survey),
         ..options::ACT
     },
     run: |run| Box::pin(firmware_status(run)),
 };
 
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct Row<'a> {
+struct StatusRow<'a> {
     target: &'a str,
     runs: Option<&'a str>,
     image: Option<&'a str>,
@@ -59,25 +59,29 @@ async fn firmware_status(run: Run) -> Result<Value, JobError> {
                     .into_iter()
                     .map(|item| (name, row(Choice { images: &images, system, item }, &request))),
             ),
-            Err(why) => {
-                all.push((name, Row { target: ANY_TARGET, why: Some(why), ..Row::default() }))
-            }
+            Err(why) => all.push((
+                name,
+                StatusRow { target: ANY_TARGET, why: Some(why), ..StatusRow::default() },
+            )),
         }
     }
     plan_rows::bounded(json!({"rows": plan_rows::fold(all)}))
 }
 
-fn row<'a>(choice: Choice<'a>, request: &SelectionOptions) -> Row<'a> {
-    let row =
-        Row { target: &choice.item.target, runs: Some(&choice.item.version), ..Row::default() };
+fn row<'a>(choice: Choice<'a>, request: &SelectionOptions) -> StatusRow<'a> {
+    let row = StatusRow {
+        target: &choice.item.target,
+        runs: Some(&choice.item.version),
+        ..StatusRow::default()
+    };
     match choice.pick(request) {
-        Ok(((name, image), why)) => Row {
+        Ok(((name, image), why)) => StatusRow {
             image: Some(name),
             newest: Some(&image.version),
             compared: Some(choice.compare(image)),
             why,
             ..row
         },
-        Err(why) => Row { why: Some(why), ..row },
+        Err(why) => StatusRow { why: Some(why), ..row },
     }
 }

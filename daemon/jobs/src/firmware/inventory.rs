@@ -74,11 +74,11 @@ impl FirmwareStatus {
 }
 
 /// Whether looking again is of no use, and would only send a password where it does not belong.
-pub fn is_lasting(miss: &CheckFailure) -> bool {
-    match miss.fault {
+pub fn is_lasting(failure: &CheckFailure) -> bool {
+    match failure.fault {
         // A BMC that restarts closes its port.
         CheckFailureKind::Refused => {
-            !miss.why.contains("closed") && !miss.why.contains(TRIED_AGAIN)
+            !failure.why.contains("closed") && !failure.why.contains(TRIED_AGAIN)
         }
         fault => matches!(fault, CheckFailureKind::Changed | CheckFailureKind::Skipped),
     }
@@ -109,7 +109,8 @@ pub async fn all(
         run.ensure_not_stopped()?;
         let findings = some.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
         seen.extend(
-            findings.map(|finding| FirmwareStatus::of(finding).map_err(|miss| miss.to_string())),
+            findings
+                .map(|finding| FirmwareStatus::of(finding).map_err(|failure| failure.to_string())),
         );
     }
     let mut warnings = BTreeMap::<&str, Vec<&str>>::new();

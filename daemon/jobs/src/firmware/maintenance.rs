@@ -72,7 +72,7 @@ fn go_on(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
 async fn prepare(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, JobError> {
     let run = machine.run;
     let wait = PollTimer::new(machine);
-    let declined = |miss: CheckFailure| JobError::Declined(miss.why);
+    let declined = |failure: CheckFailure| JobError::Declined(failure.why);
     decline_if(preconditions::of_hold(&run.world().latest_state(), machine.name(), run.caller()))?;
     while let Some(why) = run.world().latest_state().taken(machine.name()) {
         decline_if(wait.polls_elapsed(STALL_POLLS).then(|| why.clone()))?;
@@ -118,8 +118,8 @@ pub async fn host(
     let (vcenter, name) = machine.registry.host(host)?;
     let vcenter = DeviceHandle::new(machine.run, machine.registry, &CALL, &vcenter);
     let mut found = vcenter.poll(SurveyKind::Hosts(Some(name)), &[Check::Bmc]).await?;
-    let miss = found.misses().next().cloned();
-    Ok(Some(miss.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
+    let failure = found.misses().next().cloned();
+    Ok(Some(failure.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
 }
 
 /// Asks vCenter to begin or end the machine's maintenance. A second request does no harm.
@@ -160,7 +160,7 @@ async fn until_empty(machine: &DeviceHandle<'_>, said: &str) -> Result<(), JobEr
                 decline_if(failure.map(|why| format!("{state}, and fails: {why}")))?;
                 state
             }
-            Err(miss) => miss.why,
+            Err(failure) => failure.why,
         };
         decline_if(
             wait.polls_elapsed(STALL_POLLS)

@@ -148,7 +148,7 @@ impl Rollout<'_> {
                     None => live.push(self.machine(name)),
                 }
             }
-            self.tell_progress(ends.len(), failures)?;
+            self.report_progress(ends.len(), failures)?;
             let end = match select(live.next(), world.clock().sleep(4 * TICK_MS)).await {
                 Either::Left((end, _)) => end,
                 // A job that is to stop has no pauses.
@@ -191,7 +191,7 @@ impl Rollout<'_> {
         Ok(())
     }
 
-    fn tell_progress(&self, done: usize, failures: usize) -> Result<(), JobError> {
+    fn report_progress(&self, done: usize, failures: usize) -> Result<(), JobError> {
         let world = self.run.world();
         let state = self.run.world().latest_state();
         let mut texts = vec![format!("{done} of {} machines done", self.count)];

@@ -40,7 +40,7 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
     let mut found = survey::devices(&run, &registry, &vcenter, &base, &|_| vec![Check::Bmc]).await;
     let found = found.remove(name).unwrap_or_default();
-    found.misses().next().map_or(Ok(()), |miss| Err(JobError::Failed(miss.to_string())))?;
+    found.misses().next().map_or(Ok(()), |failure| Err(JobError::Failed(failure.to_string())))?;
     let at = path(&["vcenters", name]);
     run.revision_at(&at);
     run.set(&at.child("pin"), json!(found.pins.bmc))?;

@@ -247,9 +247,9 @@ pub(crate) fn read_state(text: &str) -> Value {
 /// job waits there is one column more, `start` or so, that is blank for other units; descriptions
 /// stand in the last one.
 pub(crate) fn read_list(record: &CommandRecord) -> Value {
-    let rows: Vec<Row<'_>> = record.output.lines().filter_map(Row::read).collect();
+    let rows: Vec<UnitRow<'_>> = record.output.lines().filter_map(UnitRow::read).collect();
     let last = rows.iter().filter(|row| !row.waits()).filter_map(|row| row.fifth).max();
-    let shown = |row: &Row<'_>| {
+    let shown = |row: &UnitRow<'_>| {
         let [unit, load, active, sub] = row.words;
         let begin = if row.waits() { last.or(row.fifth) } else { row.fifth };
         let rest = row.line.get(begin.unwrap_or(row.line.len())..);
@@ -266,21 +266,21 @@ pub(crate) fn read_list(record: &CommandRecord) -> Value {
 }
 
 /// A line of a list of units.
-struct Row<'a> {
+struct UnitRow<'a> {
     line: &'a str,
     words: [&'a str; 4],
     /// Where the fifth word begins.
     fifth: Option<usize>,
 }
 
-impl<'a> Row<'a> {
-    fn read(line: &'a str) -> Option<Row<'a>> {
+impl<'a> UnitRow<'a> {
+    fn read(line: &'a str) -> Option<UnitRow<'a>> {
         let unmarked = line.trim_start_matches(['●', '○', '×', '*', ' ', '\t']);
         let mut words = unmarked.split_whitespace();
         let four = [words.next()?, words.next()?, words.next()?, words.next()?];
         let at = |word: &str| (word.as_ptr() as usize).saturating_sub(line.as_ptr() as usize);
         let fifth = words.next().map(at);
-        four[0].contains('.').then_some(Row { line, words: four, fifth })
+        four[0].contains('.').then_some(UnitRow { line, words: four, fifth })
     }
 
     /// Whether a job waits for the unit: a word for it stands where others have blanks.

@@ -27,7 +27,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
 /// What is kept of a revision: the record that made it, and the tree.
-type Kept = (Option<Arc<JobRecord>>, Tree);
+type StoredRevision = (Option<Arc<JobRecord>>, Tree);
 
 #[derive(Default)]
 pub(super) struct FakeWorld {
@@ -48,7 +48,7 @@ pub(super) struct FakeWorld {
     /// What was recorded.
     pub recorded: Mutex<BTreeMap<String, Value>>,
     /// Records and trees by revision.
-    pub history: Mutex<BTreeMap<u64, Kept>>,
+    pub history: Mutex<BTreeMap<u64, StoredRevision>>,
     /// By how much the wall clock is off.
     pub clock_off_us: Mutex<Option<i64>>,
     /// Nodes that never publish.

@@ -67,8 +67,8 @@ async fn read_conditions(
     let own_chassis = text(&bmc.system["Links"]["Chassis"][0]["@odata.id"]);
     match failed_power_supply(client, own_chassis.as_ref().or(all_chassis.first())).await {
         Ok(failed) => found.defect = failed,
-        Err(miss) => {
-            found.warning = Some(format!("the power supplies cannot be read: {}", miss.why))
+        Err(failure) => {
+            found.warning = Some(format!("the power supplies cannot be read: {}", failure.why))
         }
     }
     if found.defect.is_none() && is_critical(bmc.system) {
@@ -89,7 +89,7 @@ async fn installed(
     {
         let expanded = json!({"@odata.id": format!("{path}?$expand=.")});
         match entries(client, &expanded).await {
-            Err(miss) if miss.is_denial() => return Err(miss),
+            Err(failure) if failure.is_denial() => return Err(failure),
             // The plain list below tells whether the BMC works at all.
             entries => listed = entries.unwrap_or_default(),
         }

@@ -62,8 +62,8 @@ impl LoginPacer {
     ) -> Result<(), CheckFailure> {
         let history = self.history(login, key);
         match &history.last_denial {
-            Some((when, miss)) if when.elapsed() < history.pause().min(pause_max) => {
-                Err(miss.clone())
+            Some((when, failure)) if when.elapsed() < history.pause().min(pause_max) => {
+                Err(failure.clone())
             }
             _ => Ok(()),
         }
@@ -89,11 +89,11 @@ impl LoginPacer {
             _ => format!("{TRIED_AGAIN} after {} s", pause.as_secs()),
         };
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
-        let miss = CheckFailureKind::Refused.because(format!("{DENIED}{detail}; {way_out}"));
-        history.last_denial = Some((Instant::now(), miss.clone()));
+        let failure = CheckFailureKind::Refused.because(format!("{DENIED}{detail}; {way_out}"));
+        history.last_denial = Some((Instant::now(), failure.clone()));
         self.accepted.take_if(|_| pause == PAUSE_AFTER_DENIAL);
         self.retry_after = (pause == SHORT_PAUSES[0]).then_some(pause);
-        miss
+        failure
     }
 
     /// The time to wait, if the last denial was a stray one that callers need not see.

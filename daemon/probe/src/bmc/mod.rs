@@ -142,8 +142,8 @@ pub async fn talk(
     let memory = lock(&MEMORIES).entry(address).or_default().clone();
     let asked = Instant::now();
     let memory = &mut *memory.lock().await;
-    if let Some((_, miss)) = memory.silence.as_ref().filter(|(when, _)| *when > asked) {
-        return Err(miss.clone());
+    if let Some((_, failure)) = memory.silence.as_ref().filter(|(when, _)| *when > asked) {
+        return Err(failure.clone());
     }
     // `device_trust` notes these after a login, and a job looks at the BMC before it acts.
     memory.logins.is_first_proven = target.pins.system.is_some()
@@ -163,7 +163,7 @@ pub async fn talk(
         }
         has_retried = true;
     };
-    let silence = report.as_ref().err().filter(|miss| miss.fault == CheckFailureKind::Silent);
-    memory.silence = silence.map(|miss| (Instant::now(), miss.clone()));
+    let silence = report.as_ref().err().filter(|failure| failure.fault == CheckFailureKind::Silent);
+    memory.silence = silence.map(|failure| (Instant::now(), failure.clone()));
     report
 }

@@ -279,7 +279,7 @@ async fn reset(
         {
             Ok(answer) => answer,
             // The request may have arrived.
-            Err(miss) => return Ok(format!("{kind}: {miss}")),
+            Err(failure) => return Ok(format!("{kind}: {failure}")),
         };
     let said = format!("{kind}: {}", client.said(&answer));
     if answer.status() == http::StatusCode::UNAUTHORIZED {

@@ -70,7 +70,7 @@ pub async fn send(
             retry_after_s: header(&answer, "retry-after").and_then(|text| text.trim().parse().ok()),
         },
         // The request may have arrived.
-        Err(miss) => UpdateResponse { said: miss.why, ..UpdateResponse::default() },
+        Err(failure) => UpdateResponse { said: failure.why, ..UpdateResponse::default() },
     })
 }
 

@@ -42,7 +42,7 @@ impl Source {
         if let Some(volume) = &order.bucket {
             let login =
                 volume.credential.as_ref().map(|name| credential::login(&order.logins, Some(name)));
-            let login = login.transpose().map_err(|miss| miss.why)?;
+            let login = login.transpose().map_err(|failure| failure.why)?;
             let keys = login.map(|login| Credentials::new(&login.user, &login.secret));
             let bucket = bucket(volume).ok_or("the volume's `url` names no bucket")?;
             return Ok(Source::Bucket(

@@ -54,7 +54,9 @@ pub async fn change(
         deadline::check(soap::ANSWER.as_secs())?;
         let answer = session.call(method, object, arguments).await;
         print_line(
-            answer.as_ref().map_or_else(|miss| miss.why.clone(), |_| format!("sent {method}")),
+            answer
+                .as_ref()
+                .map_or_else(|failure| failure.why.clone(), |_| format!("sent {method}")),
         );
         Ok(answer.is_ok())
     };

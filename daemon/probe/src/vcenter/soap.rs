@@ -87,7 +87,7 @@ impl Session {
         let way = target.bmc.clone().unwrap_or_default();
         let login = credential::login(logins, way.credential.as_ref())?;
         let peer = tls::connect(&way, bmc::locate(&way).await?, ANSWER).await;
-        let peer = peer.map_err(|miss| broken(miss.why.replace("; use kind: ipmi", "")))?;
+        let peer = peer.map_err(|failure| broken(failure.why.replace("; use kind: ipmi", "")))?;
         if !target.pins.bmc.as_ref().map_or(trusts_first, |pin| *pin == peer.key) {
             let why = format!("vCenter's key is not the pinned one: {}; see vcenter_set", peer.key);
             return Err(CheckFailureKind::Changed.because(why));
@@ -104,7 +104,7 @@ impl Session {
         let manager = session.named("sessionManager");
         match session.call("Login", ("SessionManager", &manager), &pair).await {
             Ok(_) => Ok(session),
-            Err(miss) => Err(miss.fault.because(login.mask(&miss.why))),
+            Err(failure) => Err(failure.fault.because(login.mask(&failure.why))),
         }
     }
 

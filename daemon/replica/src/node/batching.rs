@@ -24,9 +24,9 @@ impl Node {
         let leads = raft.state == StateRole::Leader;
         let members = raft.prs().iter().filter(move |(id, _)| leads && **id != raft.id);
         let lacks = members.filter(|(id, progress)| {
-            let told = self.told.get(*id).copied().unwrap_or(0);
+            let sent_commits = self.sent_commits.get(*id).copied().unwrap_or(0);
             let news = progress.matched.min(raft.raft_log.committed);
-            progress.state == ProgressState::Replicate && news > told
+            progress.state == ProgressState::Replicate && news > sent_commits
         });
         lacks.map(|(id, _)| *id)
     }
@@ -36,7 +36,7 @@ impl Node {
     pub(super) fn send_commit(&mut self, to: u64) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader && raft.prs().get(to).is_some() {
-            self.told.insert(to, raft.raft_log.committed);
+            self.sent_commits.insert(to, raft.raft_log.committed);
             raft.send_append(to);
         }
     }
@@ -46,8 +46,8 @@ impl Node {
         for message in messages {
             let kind = message.get_msg_type();
             if matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat) {
-                let told = self.told.entry(message.to).or_default();
-                *told = message.commit.max(*told);
+                let sent_commits = self.sent_commits.entry(message.to).or_default();
+                *sent_commits = message.commit.max(*sent_commits);
             }
         }
     }
@@ -90,7 +90,7 @@ mod tests {
         let has = |bus: &Bus, id: u64| bus.applied.get(&id).is_some_and(|list| !list.is_empty());
         assert!(has(&bus, leader) && !has(&bus, others[0]), "nothing was said for that alone");
         assert_eq!(untold(&bus), others);
-        bus.input(leader, Input::TellCommit { to: others[0] });
+        bus.input(leader, Input::SendCommit { to: others[0] });
         assert!(has(&bus, others[0]) && !has(&bus, others[1]));
         assert_eq!(untold(&bus), [others[1]]);
         bus.input(leader, propose(2, "b"));

@@ -112,13 +112,13 @@ mod tests {
         bus.input(leader, Input::ProposeConf { ticket: 9, change, context });
         let outputs = bus.answers(leader);
         let is_change = |one: &Entry| one.kind == EntryKind::Conf;
-        let told = outputs.iter().enumerate().find_map(|(at, output)| match output {
+        let sent_commits = outputs.iter().enumerate().find_map(|(at, output)| match output {
             Output::Committed(entries) => {
                 Some((at, entries.iter().find(|one| is_change(one))?.index))
             }
             _ => None,
         });
-        let (at, index) = told.expect("the change is committed");
+        let (at, index) = sent_commits.expect("the change is committed");
         let knows = |output: &Output| match output {
             Output::Persist(group) => {
                 group.must_sync && group.hard_state.is_some_and(|state| state.commit >= index)

@@ -201,9 +201,9 @@ impl World {
         if entry.kind == EntryKind::Normal {
             member.state.extend(decode(&entry.payload));
         }
-        let told = (entry.term, entry.payload.clone());
-        let truth = self.truth.entries.entry(entry.index).or_insert(told.clone());
-        assert_eq!(*truth, told, "node {id} applied another entry at {}", entry.index);
+        let sent_commits = (entry.term, entry.payload.clone());
+        let truth = self.truth.entries.entry(entry.index).or_insert(sent_commits.clone());
+        assert_eq!(*truth, sent_commits, "node {id} applied another entry at {}", entry.index);
         if self.truth.proposed.remove(&(entry.index, id)) == Some(entry.term) {
             self.truth.acknowledged = self.truth.acknowledged.max(entry.index);
         }
@@ -256,8 +256,8 @@ impl World {
                             self.in_transit.push((id, peer, envelope.encode().into()));
                         }
                         if snapshot {
-                            let told = Input::SnapshotSent { peer, delivered: !lost };
-                            self.members.get_mut(&id).unwrap().node.receive(told);
+                            let sent_commits = Input::SnapshotSent { peer, delivered: !lost };
+                            self.members.get_mut(&id).unwrap().node.receive(sent_commits);
                         }
                     }
                 }

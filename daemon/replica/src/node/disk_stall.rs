@@ -20,7 +20,7 @@ impl Node {
         let stalls = self.ticks - since >= self.settings.stall_ticks;
         if stalls != self.stalls {
             self.stalls = stalls;
-            self.tell_priority();
+            self.send_priority();
             self.outputs.push(Output::LogStalls(stalls));
         }
         // Raft gives a transfer up after an election timeout; then the next one is tried.

@@ -84,7 +84,7 @@ pub enum Input {
     /// Tell a member what is committed, if it was not told: see [`Node::untold`].
     ///
     /// [`Node::untold`]: crate::Node::untold
-    TellCommit {
+    SendCommit {
         /// Raft id.
         to: u64,
     },

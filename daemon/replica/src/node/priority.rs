@@ -12,15 +12,15 @@ use raft::eraftpb::{Message, MessageType};
 impl Node {
     pub(super) fn set_electable(&mut self, electable: bool) {
         self.electable = electable;
-        self.tell_priority();
+        self.send_priority();
     }
 
     pub(super) fn set_priority(&mut self, priority: u32) {
         self.priority = priority;
-        self.tell_priority();
+        self.send_priority();
     }
 
-    pub(super) fn tell_priority(&mut self) {
+    pub(super) fn send_priority(&mut self) {
         let priority = if self.may_lead() { self.priority } else { 0 };
         self.raw.raft.set_priority(i64::from(priority));
     }
@@ -34,7 +34,7 @@ impl Node {
             self.raw.raft.set_priority(0);
         }
         let stepped = self.raw.step(message);
-        self.tell_priority();
+        self.send_priority();
         stepped
     }
 }

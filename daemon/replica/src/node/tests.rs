@@ -436,7 +436,7 @@ fn a_node_that_must_not_lead_asks_for_no_vote() {
 }
 
 #[test]
-fn the_node_that_is_wanted_more_wins_and_a_hand_over_asks_for_no_wishes() {
+fn the_higher_priority_wins_and_a_transfer_ignores_priorities() {
     let mut bus = Bus::new(&[1, 2, 3]);
     assert_eq!(bus.elect(), 1);
     bus.input(3, Input::Priority(5));

@@ -98,9 +98,10 @@ fn open_key(keys: &Keys, sealed: &str) -> Result<Secret<String>, CertificatesErr
 }
 
 /// What rustls takes.
-type Parts = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
+type TlsMaterial =
+    (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
 
-fn parts(serving: &Serving) -> Result<Parts, CertificatesError> {
+fn parts(serving: &Serving) -> Result<TlsMaterial, CertificatesError> {
     let chain = certificate::chain_from_pem(&serving.chain, "cert");
     let authorities = certificate::chain_from_pem(&serving.client_authorities, "ca");
     let key = certificate::private_key(&serving.key).map_err(CertificatesError::Malformed)?;

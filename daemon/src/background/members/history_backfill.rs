@@ -76,11 +76,11 @@ enum Refused {
     #[error("it sent records {0} to {1}")]
     NotAsked(u64, u64),
     #[error("what it sent does not belong there")]
-    Misfit(#[source] HistoryError),
+    Mismatch(#[source] HistoryError),
 }
 
 /// What became of what was sent.
-enum Kept {
+enum BatchOutcome {
     Taken,
     /// The gap changed while it was on its way.
     Overtaken,
@@ -180,10 +180,10 @@ where
     };
     let (begun, member, size) = (Instant::now(), sent.member, sent.bytes.len());
     match blocking(handle, move |handle| keep(handle, ask, &sent.bytes)).await {
-        Some(Kept::Taken) => plan.took(size, begun.elapsed()),
-        Some(Kept::Overtaken) => Duration::ZERO,
-        Some(Kept::Refused(why)) => member_failed(plan, ask, Some(member), &why),
-        Some(Kept::Failed(error)) => own_failure(&error),
+        Some(BatchOutcome::Taken) => plan.took(size, begun.elapsed()),
+        Some(BatchOutcome::Overtaken) => Duration::ZERO,
+        Some(BatchOutcome::Refused(why)) => member_failed(plan, ask, Some(member), &why),
+        Some(BatchOutcome::Failed(error)) => own_failure(&error),
         None => AFTER_ERROR,
     }
 }
@@ -198,20 +198,20 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Verifies what was sent and keeps it.
-fn keep(handle: &HistoryHandle, ask: BackfillRequest, bytes: &[u8]) -> Kept {
+fn keep(handle: &HistoryHandle, ask: BackfillRequest, bytes: &[u8]) -> BatchOutcome {
     let batch = match RecordBatch::decode(bytes) {
         Ok(batch) => batch,
-        Err(error) => return Kept::Refused(Refused::Broken(error)),
+        Err(error) => return BatchOutcome::Refused(Refused::Broken(error)),
     };
     let (first, last) = (batch.first(), batch.last());
     if last != ask.to || first < ask.from {
-        return Kept::Refused(Refused::NotAsked(first, last));
+        return BatchOutcome::Refused(Refused::NotAsked(first, last));
     }
     match handle.fill(&batch) {
-        Ok(BackfillOutcome::Taken { .. }) => Kept::Taken,
-        Ok(BackfillOutcome::NotWanted) => Kept::Overtaken,
-        Err(error @ HistoryError::Misfit(_)) => Kept::Refused(Refused::Misfit(error)),
-        Err(error) => Kept::Failed(error),
+        Ok(BackfillOutcome::Taken { .. }) => BatchOutcome::Taken,
+        Ok(BackfillOutcome::NotWanted) => BatchOutcome::Overtaken,
+        Err(error @ HistoryError::Mismatch(_)) => BatchOutcome::Refused(Refused::Mismatch(error)),
+        Err(error) => BatchOutcome::Failed(error),
     }
 }
 

@@ -351,8 +351,8 @@ async fn fetch_authority(engine: Arc<Engine>) {
 
 fn is_step_due(engine: &Engine) -> bool {
     let state = engine.applied.state();
-    let owes = || next_step(&engine.cluster, &state).is_some() || state.next_level().is_some();
-    engine.is_master() && owes()
+    let has_step = || next_step(&engine.cluster, &state).is_some() || state.next_level().is_some();
+    engine.is_master() && has_step()
 }
 
 /// Does the next thing that a master owes its members.

@@ -56,7 +56,7 @@ pub struct Acceptor {
 
 impl std::fmt::Debug for Acceptor {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Door").field("admission", &self.admission).finish_non_exhaustive()
+        out.debug_struct("Acceptor").field("admission", &self.admission).finish_non_exhaustive()
     }
 }
 

@@ -45,7 +45,7 @@ pub struct Link {
     heard: AtomicU64,
     /// Its format plus one; 0 if it is not known.
     format: AtomicU32,
-    outage_told: AtomicBool,
+    outage_reported: AtomicBool,
     /// It said that it stops.
     left: AtomicBool,
     /// It said that this node is no member.
@@ -84,7 +84,7 @@ impl Link {
             made: Instant::now(),
             heard: AtomicU64::new(0),
             format: AtomicU32::new(0),
-            outage_told: AtomicBool::new(false),
+            outage_reported: AtomicBool::new(false),
             left: AtomicBool::new(false),
             denies: AtomicBool::new(false),
             slots: Mutex::default(),
@@ -168,12 +168,12 @@ impl Link {
 
     /// Whether an outage begins with this; false if it was said already.
     pub fn outage_begins(&self) -> bool {
-        !self.outage_told.swap(true, Ordering::AcqRel)
+        !self.outage_reported.swap(true, Ordering::AcqRel)
     }
 
     /// The stream is up: the next outage is a new one.
     pub fn outage_ends(&self) {
-        self.outage_told.store(false, Ordering::Release);
+        self.outage_reported.store(false, Ordering::Release);
     }
 
     /// A place for an incoming connection. The newest wins: when a member connects again, it has

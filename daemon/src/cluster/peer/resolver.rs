@@ -17,12 +17,12 @@ const LOOK_UP: Duration = Duration::from_secs(15);
 const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);
 
 /// A look-up, and for which address.
-type Asked = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
+type PendingLookup = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
 
 /// The names of one member.
 #[derive(Debug, Default)]
 pub struct Resolver {
-    asked: tokio::sync::Mutex<Option<Asked>>,
+    asked: tokio::sync::Mutex<Option<PendingLookup>>,
     worked: std::sync::Mutex<Option<(String, SocketAddr)>>,
 }
 

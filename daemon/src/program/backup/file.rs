@@ -35,7 +35,7 @@ const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 
 /// A part of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct ArchiveEntry {
     /// Its name in the archive.
     pub name: String,
     /// Its size.
@@ -78,7 +78,7 @@ pub struct Manifest {
     /// Whether the keys are in it.
     pub keys: bool,
     /// Every other member of the archive, in order.
-    pub parts: Vec<Part>,
+    pub parts: Vec<ArchiveEntry>,
 }
 
 /// Why a backup cannot be written or read.
@@ -162,9 +162,9 @@ impl<R: Read> Passing<R> {
         Passing { inner, bytes: 0, digest: digest::Context::new(&digest::SHA256) }
     }
 
-    fn part(self, name: &str) -> Part {
+    fn part(self, name: &str) -> ArchiveEntry {
         let sha256 = format!("sha256:{}", hex(self.digest.finish().as_ref()));
-        Part { name: name.to_owned(), bytes: self.bytes, sha256 }
+        ArchiveEntry { name: name.to_owned(), bytes: self.bytes, sha256 }
     }
 }
 
@@ -183,7 +183,7 @@ pub struct BackupWriter {
     temporary: PathBuf,
     archive: tar::Builder<File>,
     made: Time,
-    parts: Vec<Part>,
+    parts: Vec<ArchiveEntry>,
 }
 
 impl BackupWriter {

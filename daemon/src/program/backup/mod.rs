@@ -20,7 +20,7 @@ use crate::local::hardening::{self, HygieneError};
 use crate::local::identity::{Identity, IdentityError};
 use crate::local::keys::{KeyError, Keys};
 use crate::local::secret::Secret;
-use crate::program::offline_state::{KeptError, OfflineState, Replayed};
+use crate::program::offline_state::{OfflineState, OfflineStateError, Replayed};
 use file::{BackupWriter, FileError, Manifest};
 use sealed_keys::SealedKeysError;
 use std::fs::File;
@@ -58,7 +58,7 @@ pub enum BackupError {
     Identity(#[source] IdentityError),
     /// Snapshot and log give no State.
     #[error("the State of this node cannot be had")]
-    Kept(#[source] KeptError),
+    Kept(#[source] OfflineStateError),
     /// The history could not be read.
     #[error("the history cannot be read")]
     History(#[source] HistoryError),

@@ -258,7 +258,7 @@ fn text_of(body: &[u8]) -> String {
 }
 
 /// What the answer holds beside texts.
-struct Found {
+struct JoinDetails {
     identity: Identity,
     /// The node, as the cluster's configuration has it.
     entry: Value,
@@ -272,7 +272,7 @@ fn verify(
     token: &Token,
     key: &Secret<String>,
     answer: &JoinAnswer,
-) -> Result<Found, JoinError> {
+) -> Result<JoinDetails, JoinError> {
     let wrong = |what: &'static str| JoinError::Answer(what);
     let identity = Identity {
         format: identity::FORMAT,
@@ -304,7 +304,7 @@ fn verify(
     let mark = LogPosition { index: answer.index, term: answer.term };
     let meta = SnapshotMeta { mark, membership: membership(&state) };
     let entry = state.config.value(&State::node_path(node_id)).unwrap_or_default();
-    Ok(Found { identity, entry, snapshot, meta })
+    Ok(JoinDetails { identity, entry, snapshot, meta })
 }
 
 /// A join whose answer was lost had added the node already. The others go on to look for it where
@@ -332,7 +332,7 @@ fn write(
     asked: &Join,
     settings: &Settings,
     answer: &JoinAnswer,
-    found: Found,
+    found: JoinDetails,
 ) -> Result<(), JoinError> {
     let data = &asked.data;
     let cluster_key = Secret::new(answer.cluster_key.clone());

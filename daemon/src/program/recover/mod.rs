@@ -24,7 +24,7 @@ use crate::local::hardening::{self, HygieneError};
 use crate::local::identity::{self, Identity, IdentityError};
 use crate::local::keys::{KeyError, Keys};
 use crate::local::settings::{Settings, SettingsError};
-use crate::program::offline_state::{KeptError, OfflineState, Replayed};
+use crate::program::offline_state::{OfflineState, OfflineStateError, Replayed};
 use confirm::{ConfirmError, confirm, os_user};
 use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
@@ -65,7 +65,7 @@ pub enum RecoverError {
     Identity(#[source] IdentityError),
     /// Snapshot and log give no State.
     #[error("the State of this node cannot be had")]
-    Kept(#[source] KeptError),
+    Kept(#[source] OfflineStateError),
     /// The State does not know this node.
     #[error("this node is no member in its own State: it was removed, or joined again elsewhere")]
     NoMember,

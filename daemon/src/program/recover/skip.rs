@@ -10,7 +10,7 @@ use super::newest_record;
 use crate::local::disk::{DataDisk, SystemRng};
 use crate::local::hardening::{self, HygieneError};
 use crate::local::identity::{Identity, IdentityError};
-use crate::program::offline_state::{KeptError, OfflineState};
+use crate::program::offline_state::{OfflineState, OfflineStateError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::path::{Path, PathBuf};
 use tiebeam_core::proposal::{Body, DecodeError, Proposal};
@@ -42,7 +42,7 @@ pub enum SkipError {
     Identity(#[source] IdentityError),
     /// Snapshot or log cannot be read.
     #[error("snapshot and log cannot be read")]
-    Kept(#[source] KeptError),
+    Kept(#[source] OfflineStateError),
     /// The entry was applied.
     #[error("entry {index} is applied: the snapshot at index {snapshot} covers it")]
     Applied {

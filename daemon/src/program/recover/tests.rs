@@ -220,7 +220,7 @@ async fn an_entry_that_nobody_can_apply_is_passed_over_with_a_record() {
     };
     assert!(matches!(
         OfflineState::read(&data).unwrap().everything(),
-        Err(KeptError::Entry { .. })
+        Err(OfflineStateError::Entry { .. })
     ));
     assert!(matches!(ask(1), Err(SkipError::Applied { snapshot: 1, .. })));
     assert!(matches!(ask(50), Err(SkipError::NoEntry { last, .. }) if last == LAST + 2));

@@ -86,7 +86,7 @@ pub async fn answer(engine: Arc<Engine>, call: JoinCall) -> (StatusCode, Value) 
 }
 
 /// A request, its token and the key that it proved.
-struct Asked {
+struct VerifiedRequest {
     request: JoinRequest,
     token_id: String,
     token: JoinToken,
@@ -133,7 +133,7 @@ async fn join(engine: &Arc<Engine>, call: JoinCall) -> Result<JoinAnswer, Refusa
 }
 
 /// Reads the request and checks its token.
-fn read(engine: &Engine, call: &JoinCall) -> Result<Asked, Refusal> {
+fn read(engine: &Engine, call: &JoinCall) -> Result<VerifiedRequest, Refusal> {
     let malformed = |text: &str| Refusal::Malformed(text.to_owned());
     let request: Result<JoinRequest, _> = serde_json::from_slice(&call.body);
     let mut request = request.map_err(|_| malformed("this is no request to join"))?;
@@ -159,7 +159,7 @@ fn read(engine: &Engine, call: &JoinCall) -> Result<Asked, Refusal> {
     if request.feature_level < state.feature_level {
         return Err(Refusal::TooOld(state.feature_level));
     }
-    Ok(Asked { request, token_id: shown.id, token, public_key, key_hash })
+    Ok(VerifiedRequest { request, token_id: shown.id, token, public_key, key_hash })
 }
 
 /// The member with this key.
@@ -174,9 +174,9 @@ fn name_of(state: &State, node: u32) -> String {
 }
 
 /// Runs `node_add` as the token's issuer, to its end.
-async fn add(engine: &Arc<Engine>, call: JoinCall, asked: &Asked) -> Result<(), Refusal> {
+async fn add(engine: &Arc<Engine>, call: JoinCall, asked: &VerifiedRequest) -> Result<(), Refusal> {
     let caller = caller_by_secret(&engine.applied.state(), &asked.token.issuer);
-    let Asked { request, token_id, key_hash, .. } = asked;
+    let VerifiedRequest { request, token_id, key_hash, .. } = asked;
     let mut params = json!({
         "name": request.name,
         "address": request.address,

@@ -75,7 +75,7 @@ struct Wanted {
 
 /// A parcel that was written.
 #[derive(Debug)]
-struct Part {
+struct WrittenBatch {
     first: u64,
     last: u64,
     previous: Hash,
@@ -87,7 +87,7 @@ struct Part {
 pub(super) struct Backfill {
     library: Arc<SegmentSet>,
     segment_bytes: u64,
-    parts: VecDeque<Part>,
+    parts: VecDeque<WrittenBatch>,
     compressor: zstd::bulk::Compressor<'static>,
 }
 
@@ -113,7 +113,7 @@ impl HistoryHandle {
     /// Verifies a parcel and keeps its records. Blocks, for a second when a segment is made.
     ///
     /// # Errors
-    /// [`HistoryError::Misfit`] if it is not what belongs there; else what the operating system
+    /// [`HistoryError::Mismatch`] if it is not what belongs there; else what the operating system
     /// said. Both leave the gap as it is.
     pub fn fill(&self, batch: &RecordBatch) -> Result<BackfillOutcome, HistoryError> {
         let metrics = &self.shared.metrics;
@@ -125,7 +125,7 @@ impl HistoryHandle {
             Ok(BackfillOutcome::Taken { records }) => {
                 metrics.filled.fetch_add(*records, Relaxed);
             }
-            Err(HistoryError::Misfit(_)) => drop(metrics.misfits.fetch_add(1, Relaxed)),
+            Err(HistoryError::Mismatch(_)) => drop(metrics.mismatches.fetch_add(1, Relaxed)),
             Ok(BackfillOutcome::NotWanted) | Err(_) => {}
         }
         filled
@@ -146,7 +146,7 @@ impl Backfill {
         }
         let (reads_below, digests_from) = (shared.reads.below(), shared.reads.proof().0);
         verify(&batch.0, &wanted.anchor, (reads_below, digests_from))
-            .map_err(HistoryError::Misfit)?;
+            .map_err(HistoryError::Mismatch)?;
         self.take(&batch.0)?;
         if batch.first() == wanted.from || self.bytes() >= self.segment_bytes {
             self.install()?;
@@ -200,13 +200,13 @@ impl Backfill {
         let folder = &library.folder;
         let compressor =
             zstd::bulk::Compressor::new(LEVEL).map_err(HistoryError::io("compress for", folder))?;
-        let mut parts: VecDeque<Part> = VecDeque::new();
+        let mut parts: VecDeque<WrittenBatch> = VecDeque::new();
         let mut paths = listed(folder)?;
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "part"));
         paths.sort_unstable_by(|one, other| other.cmp(one));
         for path in paths {
             let part = read(&path).filter(|part| {
-                let below = |above: &Part| part.last + 1 == above.first;
+                let below = |above: &WrittenBatch| part.last + 1 == above.first;
                 parts.front().is_none_or(|a| below(a) && part.head == a.previous)
             });
             match part {
@@ -268,7 +268,7 @@ impl Backfill {
         create(&draft)?.write_all(&bytes).map_err(HistoryError::io("write", &draft))?;
         fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
         let previous = batch.stored_record(batch.first).map_or(GENESIS, |kept| kept.previous);
-        self.parts.push_front(Part {
+        self.parts.push_front(WrittenBatch {
             first: batch.first,
             last: batch.last(),
             previous,
@@ -368,10 +368,10 @@ fn next_block<'a>(bytes: &mut &'a [u8]) -> Option<(Header, &'a [u8])> {
 }
 
 /// What a part holds, if it is whole.
-fn read(path: &Path) -> Option<Part> {
+fn read(path: &Path) -> Option<WrittenBatch> {
     let first = path.file_stem()?.to_str()?.parse().ok()?;
     let scan = recover::scan(path, first, true).ok()?;
-    (scan.torn == 0 && scan.last >= first).then_some(Part {
+    (scan.torn == 0 && scan.last >= first).then_some(WrittenBatch {
         first,
         last: scan.last,
         previous: scan.previous,

@@ -93,7 +93,7 @@ pub struct IndexFields {
 }
 
 #[derive(Deserialize)]
-struct Seen {
+struct RecordFields {
     job: Option<String>,
     addendum: Option<String>,
     audit: Option<String>,
@@ -153,10 +153,10 @@ impl IndexFields {
 
     /// The facts of a record that is parsed already.
     pub fn of_value(record: &Value) -> IndexFields {
-        Seen::deserialize(record).map(IndexFields::of_seen).unwrap_or_default()
+        RecordFields::deserialize(record).map(IndexFields::of_seen).unwrap_or_default()
     }
 
-    fn of_seen(seen: Seen) -> IndexFields {
+    fn of_seen(seen: RecordFields) -> IndexFields {
         let stages = seen.stages.as_ref();
         let committed = stages.and_then(|stages| stages.committed);
         let time = seen.time.unwrap_or_default();

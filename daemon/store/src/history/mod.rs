@@ -136,7 +136,7 @@ pub enum HistoryError {
     },
     /// What a peer sent for a gap is not what belongs there.
     #[error("a parcel of records does not fit")]
-    Misfit(#[source] BackfillError),
+    Mismatch(#[source] BackfillError),
     /// The hot index failed.
     #[error("the hot index failed")]
     Index(#[source] IndexError),

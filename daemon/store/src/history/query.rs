@@ -37,7 +37,7 @@ const RANGE_BYTES_MAX: usize = 1 << 20;
 const LINK_BYTES: usize = 100;
 
 /// Records that one page of [`History::revisions`] looks at: each costs a block.
-const REVISIONS_LOOKED_AT_MAX: usize = 2_000;
+const REVISIONS_SCANNED_MAX: usize = 2_000;
 
 /// What writer and readers share.
 pub(super) struct Shared {
@@ -261,7 +261,7 @@ impl History {
     ) -> Result<Revisions, HistoryError> {
         let mut page = Revisions { records: Vec::new(), next: None };
         let mut below = Some(upto);
-        for _ in 0..REVISIONS_LOOKED_AT_MAX {
+        for _ in 0..REVISIONS_SCANNED_MAX {
             let Some(upto) = below else {
                 return Ok(page);
             };

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parcel_comes_back_with_what_was_pruned() {
+    fn a_batch_comes_back_with_what_was_pruned() {
         let batch = RecordBatch::decode(&batch().encode().unwrap()).unwrap();
         assert_eq!((batch.first(), batch.last()), (7, 8));
         let kept: Vec<_> =
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_whole_parcel_is_refused() {
+    fn an_incomplete_batch_is_refused() {
         let whole = batch().encode().unwrap();
         assert_eq!(RecordBatch::decode(&[]).unwrap_err(), RecordBatchError::Empty);
         assert_eq!(RecordBatch::decode(&[2, 0]).unwrap_err(), RecordBatchError::Version(2));

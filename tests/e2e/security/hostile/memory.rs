@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tiebeam_testkit::StopOnDrop;
-use tiebeam_tests::raw_connection::Door;
+use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::{Login, TestNode, Wire};
 
 /// Kibibytes by which the resident memory may grow while it lasts; where the disk is slow, all of
@@ -31,7 +31,7 @@ fn resident_kib(pid: u32) -> u64 {
 }
 
 /// Bodies of a mebibyte, each another kind of burden.
-fn flood(endpoint: &Door, login: &Login, number: usize) {
+fn flood(endpoint: &RawEndpoint, login: &Login, number: usize) {
     let value = "x".repeat(1_000_000);
     let set = json!({"params": {"path": format!("app/flood/{number}"), "value": value}});
     let bodies = [

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
-use tiebeam_tests::raw_connection::Door;
+use tiebeam_tests::raw_connection::RawEndpoint;
 
 /// Longer than every limit that is waited for, by far.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ const BODY: Duration = Duration::from_secs(30);
 const EARLY: Duration = Duration::from_millis(500);
 
 /// A head that never ends, some of it at once or byte by byte.
-fn slow_head(endpoint: &Door, by_byte: bool) {
+fn slow_head(endpoint: &RawEndpoint, by_byte: bool) {
     let began = Instant::now();
     let mut wire = endpoint.open().expect("a connection");
     let head = b"POST /rpc2 HTTP/1.1\r\nHost: n11\r\nX-Slow: ";
@@ -33,7 +33,7 @@ fn slow_head(endpoint: &Door, by_byte: bool) {
 }
 
 /// A body that never ends: answered, or closed.
-fn slow_body(endpoint: &Door, password: &str, with_login: bool) {
+fn slow_body(endpoint: &RawEndpoint, password: &str, with_login: bool) {
     let began = Instant::now();
     let mut wire = endpoint.open().expect("a connection");
     let line = match with_login {
@@ -53,7 +53,7 @@ fn slow_body(endpoint: &Door, password: &str, with_login: bool) {
 }
 
 /// A handshake that never ends, or never begins.
-fn slow_handshake(endpoint: &Door, first: &[u8]) {
+fn slow_handshake(endpoint: &RawEndpoint, first: &[u8]) {
     let began = Instant::now();
     let mut tcp = endpoint.tcp().expect("a connection");
     tcp.write_all(first).expect("it is open");

@@ -83,9 +83,9 @@ impl RequestResult {
 }
 
 /// A failure whose `result` is the word of a cell.
-pub(crate) fn check_failure(miss: &CheckFailure) -> JobError {
-    let text = format!("nothing more is sent: {miss}");
-    JobError::Partly { outcome: Outcome::Failed, text, output: json!(miss.fault.as_str()) }
+pub(crate) fn check_failure(failure: &CheckFailure) -> JobError {
+    let text = format!("nothing more is sent: {failure}");
+    JobError::Partly { outcome: Outcome::Failed, text, output: json!(failure.fault.as_str()) }
 }
 
 /// One device and the job that acts on it.
@@ -188,15 +188,15 @@ impl<'a> DeviceHandle<'a> {
         let began_s = self.now_s();
         loop {
             let seen = self.poll(SurveyKind::Checks, checks).await?;
-            let Some(Err(miss)) = seen.cells.get(&Check::State) else { return Ok(seen) };
+            let Some(Err(failure)) = seen.cells.get(&Check::State) else { return Ok(seen) };
             match self.now_s() >= began_s + self.device.entry.down_s() {
                 true if self.job()?.has_acted() => {
                     return Err(JobError::Indeterminate(format!(
                         "nothing can be read: {}",
-                        miss.why
+                        failure.why
                     )));
                 }
-                true => return Err(check_failure(miss)),
+                true => return Err(check_failure(failure)),
                 false => self.pause(began_s).await?,
             }
         }

@@ -82,7 +82,7 @@ pub(crate) async fn slurm_state(
         has_reason: reason.is_some(),
         foreign_reason: reason.filter(|text| slurm::drain_job(text).is_none()).map(str::to_owned),
         jobs: found.value(&Check::Jobs).as_u64().unwrap_or(0),
-        queue_error: found.misses().next().map(|miss| miss.why.clone()),
+        queue_error: found.misses().next().map(|failure| failure.why.clone()),
         state,
     })
 }
@@ -93,8 +93,9 @@ pub(crate) async fn change(
     key: &str,
     change: DrainRequest,
 ) -> Result<RequestResult, JobError> {
-    let first =
-        async { slurm_state(machine, SHARED_S).await.map_err(|miss| JobError::Failed(miss.why)) };
+    let first = async {
+        slurm_state(machine, SHARED_S).await.map_err(|failure| JobError::Failed(failure.why))
+    };
     let SlurmNode { member, node, .. } = machine.memoize("seat", first).await?;
     let step = DeviceRequest::Slurm {
         change,
@@ -166,7 +167,7 @@ pub(crate) async fn wait(
             }
             Ok(SlurmNode { queue_error: Some(why), .. }) => why,
             Ok(_) => return machine.ensure_not_stopped(),
-            Err(miss) => miss.why,
+            Err(failure) => failure.why,
         };
         go_on()?;
         if machine.now_s() >= began_s + most_s {

@@ -44,32 +44,32 @@ pub(crate) async fn run(run: Run) -> Result<Value, JobError> {
     let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
     let registry = registry.around(&device);
     let machine = DeviceHandle::new(&run, &registry, &call, &device);
-    let mut told = json!({});
-    let ended = carry_out(&machine, &mut told).await;
+    let mut job_output = json!({});
+    let ended = carry_out(&machine, &mut job_output).await;
     let outcome = match ended.as_ref().map_err(JobError::outcome) {
         // Callers take "declined" to mean that nothing was done.
         Err(Outcome::Declined) if machine.job()?.has_acted() => Outcome::Failed,
         other => other.err().unwrap_or(Outcome::Ok),
     };
-    if told["result"].is_null() {
+    if job_output["result"].is_null() {
         let word = ended.as_ref().err().and_then(JobError::output).and_then(Value::as_str);
-        told["result"] = json!(word.unwrap_or(outcome.name()));
+        job_output["result"] = json!(word.unwrap_or(outcome.name()));
     }
     let name = machine.name();
-    let output = json!({machine.name(): told});
+    let output = json!({machine.name(): job_output});
     let Err(error) = ended else { return Ok(output) };
     Err(JobError::Partly { outcome, text: format!("{name}: {error}"), output })
 }
 
 /// One device from its rules to its return into service. `told` gathers the job's output.
-async fn carry_out(machine: &DeviceHandle<'_>, told: &mut Value) -> Result<(), JobError> {
+async fn carry_out(machine: &DeviceHandle<'_>, job_output: &mut Value) -> Result<(), JobError> {
     preconditions::admit(machine).await?;
     let acted = async {
         drain::drain(machine).await?;
         match &machine.call.verb {
-            Verb::Switch(to) => power::to(machine, *to, told).await,
-            Verb::Restart(_) => restart::climb(machine, told).await,
-            Verb::Run(name) => program::run(machine, name, told).await,
+            Verb::Switch(to) => power::to(machine, *to, job_output).await,
+            Verb::Restart(_) => restart::climb(machine, job_output).await,
+            Verb::Run(name) => program::run(machine, name, job_output).await,
         }
     };
     if let Err(error) = Box::pin(acted).await {

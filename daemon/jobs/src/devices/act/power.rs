@@ -17,21 +17,21 @@ const REQUESTS_MAX: u32 = 5;
 pub(super) async fn to(
     machine: &DeviceHandle<'_>,
     to: Power,
-    told: &mut Value,
+    job_output: &mut Value,
 ) -> Result<(), JobError> {
     let entry = &machine.device.entry;
-    *told = json!({"by": machine.device.target.bmc.as_ref().map(|bmc| bmc.kind), "sent": 0});
+    *job_output = json!({"by": machine.device.target.bmc.as_ref().map(|bmc| bmc.kind), "sent": 0});
     let before = async {
         let (master, power) = watch(machine, to, 0).await?;
-        Ok((master, power.map_err(|miss| check_failure(&miss))?))
+        Ok((master, power.map_err(|failure| check_failure(&failure))?))
     };
-    told["power"] = machine.memoize("before", before).await?.1;
+    job_output["power"] = machine.memoize("before", before).await?.1;
     // A second press of the power button could start a machine that has just gone down.
     let (most, wait_s) =
         if to == Power::SoftOff { (1, entry.up_s()) } else { (REQUESTS_MAX, entry.down_s()) };
     let mut said = String::new();
     for nth in 1..=most {
-        if told["power"] == to.as_str() {
+        if job_output["power"] == to.as_str() {
             break;
         }
         let request = (DeviceRequest::Power(to), REQUEST);
@@ -41,16 +41,16 @@ pub(super) async fn to(
         if answer.sent == Delivery::Nothing {
             return Err(JobError::Failed(said));
         }
-        (told["sent"], told["power"]) = (json!(nth), Value::Null);
+        (job_output["sent"], job_output["power"]) = (json!(nth), Value::Null);
         let (_, power) =
             machine.memoize(&format!("after-{nth}"), watch(machine, to, wait_s)).await?;
-        let unread = |miss| format!("the power cannot be read after the request: {miss}");
-        told["power"] = power.map_err(|miss| JobError::Indeterminate(unread(miss)))?;
-        if answer.sent == Delivery::InDoubt && told["power"] != to.as_str() {
+        let unread = |failure| format!("the power cannot be read after the request: {failure}");
+        job_output["power"] = power.map_err(|failure| JobError::Indeterminate(unread(failure)))?;
+        if answer.sent == Delivery::InDoubt && job_output["power"] != to.as_str() {
             return Err(JobError::Indeterminate(said));
         }
     }
-    match told["power"].as_str().unwrap_or_default() {
+    match job_output["power"].as_str().unwrap_or_default() {
         power if power == to.as_str() => Ok(()),
         power => Err(JobError::Failed(format!("the power is still {power}; last {said}"))),
     }

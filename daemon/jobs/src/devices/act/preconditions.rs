@@ -134,7 +134,7 @@ pub(crate) async fn in_use(machine: &DeviceHandle<'_>) -> Result<Option<String>,
             Some(format!("it is in use: Slurm has jobs there ({})", slurm_node.state))
         }
         Ok(slurm_node) => slurm_node.queue_error.and_then(|why| without_slurm(&why)),
-        Err(miss) => without_slurm(&miss.why),
+        Err(failure) => without_slurm(&failure.why),
     };
     Ok(of_jobs.or(counted(Check::Users)))
 }
@@ -144,10 +144,10 @@ async fn identify(machine: &DeviceHandle<'_>) -> Result<System, JobError> {
     let mut seen = machine.poll(SurveyKind::Machine, &[Check::Bmc]).await?;
     members::check_named(machine, &seen)?;
     let needs_bmc = machine.call.job == "device_power";
-    if let Some(miss) =
-        seen.misses().find(|miss| needs_bmc || miss.fault == CheckFailureKind::Changed)
+    if let Some(failure) =
+        seen.misses().find(|failure| needs_bmc || failure.fault == CheckFailureKind::Changed)
     {
-        return Err(check_failure(miss));
+        return Err(check_failure(failure));
     }
     Ok(seen.systems.pop().unwrap_or_default())
 }

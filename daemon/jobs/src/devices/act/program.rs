@@ -17,7 +17,7 @@ const OUTPUT_BYTES: usize = 2000;
 pub(super) async fn run(
     machine: &DeviceHandle<'_>,
     name: &str,
-    told: &mut Value,
+    job_output: &mut Value,
 ) -> Result<(), JobError> {
     let program = machine.registry.task("program", name)?;
     let rekeys = program.rekeys && machine.device.target.ssh.is_some();
@@ -32,7 +32,7 @@ pub(super) async fn run(
     );
     let answer = machine.send("run", request, preconditions::gate(machine)).await?;
     let start = answer.output.floor_char_boundary(answer.output.len().saturating_sub(OUTPUT_BYTES));
-    *told = json!({"by": name, "output": answer.output[start..]});
+    *job_output = json!({"by": name, "output": answer.output[start..]});
     match answer.sent {
         Delivery::All if rekeys => repin(machine, boot).await,
         Delivery::All => Ok(()),

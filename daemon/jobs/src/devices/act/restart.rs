@@ -26,7 +26,7 @@ type Watched = (RestartOutcome, MachineStatus, u64);
 
 struct Climb<'a> {
     machine: &'a DeviceHandle<'a>,
-    told: &'a mut Value,
+    job_output: &'a mut Value,
     /// One line for each rung that did not work.
     lines: Vec<String>,
     /// The newest look.
@@ -37,22 +37,25 @@ struct Climb<'a> {
 }
 
 /// The act of `device_reboot`, and of `device_power` with reset or cycle.
-pub(super) async fn climb(machine: &DeviceHandle<'_>, told: &mut Value) -> Result<(), JobError> {
-    let seen = machine.memoize("sight", look_when_quiet(machine)).await?;
+pub(super) async fn climb(
+    machine: &DeviceHandle<'_>,
+    job_output: &mut Value,
+) -> Result<(), JobError> {
+    let seen = machine.memoize("sight", poll_when_idle(machine)).await?;
     let mut climb =
-        Climb { machine, told, lines: Vec::new(), seen, last: None, is_left_off: false };
+        Climb { machine, job_output, lines: Vec::new(), seen, last: None, is_left_off: false };
     let ended = climb.all_rungs().await;
     if ended.is_err() && climb.is_left_off {
-        climb.told["result"] = json!("left off");
+        climb.job_output["result"] = json!("left off");
     }
     if !climb.lines.is_empty() {
-        climb.told["attempts"] = json!(climb.lines);
+        climb.job_output["attempts"] = json!(climb.lines);
     }
     ended
 }
 
 /// The look comes after every long wait: the machine may have come up meanwhile.
-async fn look_when_quiet(machine: &DeviceHandle<'_>) -> Result<MachineStatus, JobError> {
+async fn poll_when_idle(machine: &DeviceHandle<'_>) -> Result<MachineStatus, JobError> {
     preconditions::wait_for_bmc(machine).await?;
     if !machine.job()?.has_acted() {
         members::take_turn(machine).await?;
@@ -92,12 +95,12 @@ impl Climb<'_> {
     /// Looks before a further rung; true if the last one has worked after all.
     async fn is_back_late(&mut self, key: &str) -> Result<bool, JobError> {
         let (machine, Some(last)) = (self.machine, &self.last) else { return Ok(false) };
-        let look = async { Ok((look_when_quiet(machine).await?, machine.now_s())) };
+        let look = async { Ok((poll_when_idle(machine).await?, machine.now_s())) };
         let (seen, at_s) = machine.memoize(&format!("{key}-sight"), look).await?;
         let is_back =
             last.resume_watch(machine, at_s).observe(&seen, 0) == Some(RestartOutcome::Up);
         if is_back {
-            *self.told = last.result(machine, at_s);
+            *self.job_output = last.result(machine, at_s);
         }
         self.seen = seen;
         Ok(is_back)
@@ -128,13 +131,13 @@ impl Climb<'_> {
         let entry = &machine.device.entry;
         let why = match (verdict, &seen.login) {
             (RestartOutcome::Up, _) => {
-                *self.told = attempt.result(machine, at_s);
+                *self.job_output = attempt.result(machine, at_s);
                 return Ok(true);
             }
             (RestartOutcome::Off, _) => "the power stays off".to_owned(),
             (RestartOutcome::NotDown, _) => format!("not down within {} s", entry.down_s()),
-            (RestartOutcome::NotUp, Err(miss)) if seen.denies() => {
-                format!("it answers, but {}", miss.why)
+            (RestartOutcome::NotUp, Err(failure)) if seen.denies() => {
+                format!("it answers, but {}", failure.why)
             }
             (RestartOutcome::NotUp, _) => format!("not up within {} s", entry.up_s()),
         };
@@ -247,10 +250,10 @@ impl Attempt {
 
     fn result(&self, machine: &DeviceHandle<'_>, up_s: u64) -> Value {
         let after = |at_s: u64| at_s.saturating_sub(self.began_s);
-        let mut told = json!({"by": self.rung.to_string(), "up_after_s": after(up_s)});
+        let mut job_output = json!({"by": self.rung.to_string(), "up_after_s": after(up_s)});
         self.down_s(machine)
             .into_iter()
-            .for_each(|down_s| told["down_after_s"] = json!(after(down_s)));
-        told
+            .for_each(|down_s| job_output["down_after_s"] = json!(after(down_s)));
+        job_output
     }
 }

@@ -166,25 +166,26 @@ impl<'a> Operation<'a> {
         loop {
             let pinned = self.with_pin(self.new_pin().or(device.target.pins.bmc.clone()));
             let machine = DeviceHandle::new(run, registry, call, &pinned);
-            let mut miss = match inventory::one(&machine, Depth::Watch(self.task.clone())).await? {
-                Ok(seen) => {
-                    self.keep_pin().await?;
-                    return Ok(seen);
-                }
-                Err(miss) => miss,
-            };
-            if miss.fault == CheckFailureKind::Changed && self.may_repin() {
+            let mut failure =
+                match inventory::one(&machine, Depth::Watch(self.task.clone())).await? {
+                    Ok(seen) => {
+                        self.keep_pin().await?;
+                        return Ok(seen);
+                    }
+                    Err(failure) => failure,
+                };
+            if failure.fault == CheckFailureKind::Changed && self.may_repin() {
                 let Some(next) = self.repin().await? else { continue };
-                miss = next;
+                failure = next;
             }
             // A BMC that starts denies right passwords for some minutes.
-            let is_starting = miss.is_denial()
+            let is_starting = failure.is_denial()
                 && self.bmc_may_restart()
                 && !denied.get_or_insert(self.wait()).polls_elapsed(LAG_POLLS);
-            if inventory::is_lasting(&miss) && !is_starting || wait.polls_elapsed(DARK_POLLS) {
-                return Err(JobError::Indeterminate(format!("nothing can be read: {miss}")));
+            if inventory::is_lasting(&failure) && !is_starting || wait.polls_elapsed(DARK_POLLS) {
+                return Err(JobError::Indeterminate(format!("nothing can be read: {failure}")));
             }
-            self.pause(wait, 70, &format!("its BMC is away ({miss})")).await?;
+            self.pause(wait, 70, &format!("its BMC is away ({failure})")).await?;
         }
     }
 
@@ -217,7 +218,7 @@ impl<'a> Operation<'a> {
                 self.machine.memoize(REPIN_KEY, async { Ok(found.pins.bmc.clone()) }).await?;
                 Ok(None)
             }
-            miss => Ok(miss),
+            failure => Ok(failure),
         }
     }
 

@@ -31,16 +31,16 @@ pub struct Preflight {
 pub async fn first_poll(machine: &DeviceHandle<'_>) -> Result<FirmwareStatus, JobError> {
     let mut silent = None;
     loop {
-        let miss = match inventory::one(machine, Depth::Full).await? {
+        let failure = match inventory::one(machine, Depth::Full).await? {
             Ok(seen) => return Ok(seen),
-            Err(miss) => miss,
+            Err(failure) => failure,
         };
         // The time counts from the first miss, so that one slow look does not use it up.
         let wait = *silent.get_or_insert_with(|| PollTimer::new(machine));
-        if inventory::is_lasting(&miss) || wait.polls_elapsed(LAG_POLLS) {
-            return Err(JobError::Declined(miss.to_string()));
+        if inventory::is_lasting(&failure) || wait.polls_elapsed(LAG_POLLS) {
+            return Err(JobError::Declined(failure.to_string()));
         }
-        wait.pause(0, &format!("{}: {miss}", machine.name())).await?;
+        wait.pause(0, &format!("{}: {failure}", machine.name())).await?;
     }
 }
 

@@ -226,7 +226,7 @@ fn what_does_not_follow_is_refused() {
     let folder = Folder::new();
     let thread = behind(&folder, head(&records, 300));
     let refused = |batch: &RecordBatch| match thread.handle.fill(batch) {
-        Err(HistoryError::Misfit(mismatch)) => mismatch,
+        Err(HistoryError::Mismatch(mismatch)) => mismatch,
         other => panic!("{other:?}"),
     };
     let entries: Vec<_> = records.iter().map(|r| append::Entry::of(r).unwrap()).collect();
