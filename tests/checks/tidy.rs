@@ -9,6 +9,7 @@ mod folders;
 mod offenders;
 mod python;
 mod rust;
+mod vocabulary;
 mod workspace;
 
 use offenders::Offender;

@@ -10,19 +10,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::fixture;
-use tiebeam_core::member::NodeState;
 use tiebeam_core::proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
-use tiebeam_core::{ApplyResult, Path, State, Tree, admit, schema};
+use tiebeam_core::{ApplyResult, State, Tree, admit, schema};
+use tiebeam_jobs::world::DerivedSecret;
 use tiebeam_jobs::world::stub;
-use tiebeam_jobs::world::{
-    CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
-    SealedSecret,
-};
 use tiebeam_jobs::world::{Cluster, History, Secrets};
-use tiebeam_jobs::{CommandRequest, JobError, Run, World};
-use tiebeam_proto::record::{CommandRecord, JobRecord, Mode, Stages};
+use tiebeam_jobs::{JobError, Run};
+use tiebeam_proto::record::{Mode, Stages};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::Seen;
 
 type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 

@@ -47,7 +47,7 @@ pub async fn run(engine: Arc<Engine>) {
         }
         engine.auth.collect_audit(false);
         tokio::select! {
-            observations_sent = propose_pending(&engine) => pause = if observations_sent { EVERY } else { AGAIN },
+            is_sent = propose_pending(&engine) => pause = if is_sent { EVERY } else { AGAIN },
             () = engine.stop.cancelled() => return,
         }
     }
@@ -70,24 +70,18 @@ async fn propose_pending(engine: &Engine) -> bool {
         if state.feature_level < level::RECORDED {
             return propose_access(engine).await;
         }
-        engine.observations.forget(state.observations_sent.get(&own));
-        let Some(observations_sent) = engine.observations.first(own, state.applied) else {
+        engine.observations.forget(state.told.get(&own));
+        let Some(batch) = engine.observations.first(own, state.applied) else {
             return true;
         };
-        let (file, last) = (
-            observations_sent.file.clone(),
-            observations_sent.rows.last().map_or(0, |row| row.number),
-        );
-        if !propose_via_master(engine, Body::Told(observations_sent)).await {
+        let (file, last) = (batch.file.clone(), batch.rows.last().map_or(0, |row| row.number));
+        if !propose_via_master(engine, Body::Told(batch)).await {
             return false;
         }
         let mut applied = engine.applied.follow_applied();
         let has_it = |_: &u64| {
             let state = engine.applied.state();
-            state
-                .observations_sent
-                .get(&own)
-                .is_some_and(|mark| mark.file == file && mark.number >= last)
+            state.told.get(&own).is_some_and(|mark| mark.file == file && mark.number >= last)
         };
         if tokio::time::timeout(APPLY_WAIT, applied.wait_for(has_it)).await.is_err() {
             return false;
@@ -98,14 +92,14 @@ async fn propose_pending(engine: &Engine) -> bool {
 /// Proposes facts about access to a cluster that takes nothing else yet.
 async fn propose_access(engine: &Engine) -> bool {
     loop {
-        let observations_sent = engine.observations.first_access();
-        if observations_sent.is_empty() {
+        let facts_to_send = engine.observations.first_access();
+        if facts_to_send.is_empty() {
             return true;
         }
-        let facts = observations_sent.iter().map(|(_, fact)| fact.clone()).collect();
+        let facts = facts_to_send.iter().map(|(_, fact)| fact.clone()).collect();
         if !propose_via_master(engine, Body::Audit(facts)).await {
             return false;
         }
-        engine.observations.forget_access(&observations_sent);
+        engine.observations.forget_access(&facts_to_send);
     }
 }

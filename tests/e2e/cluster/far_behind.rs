@@ -55,7 +55,11 @@ fn a_node_that_missed_everything_catches_up_with_a_whole_history() {
     let log = tiebeam_tests::node::read(&cluster.nodes[away].log_file());
     assert!(log.contains("it gets a snapshot"), "it was not far enough behind:\n{log}");
     let id = 11 + away;
-    cluster.output("master_change", json!({"nids": [id]}));
+    // The master learns only from the node's next report that its history has no gap any more.
+    eventually("it takes the leadership", || {
+        let result = cluster.exec("master_change", json!({"nids": [id]}));
+        (result["result_code"] == 0).then_some(())
+    });
     eventually("it is the master", || (cluster.master() == away).then_some(()));
     let verified = cluster.output("history_verify", json!({}));
     assert_eq!((&verified["ok"], &verified["gaps"]), (&json!(true), &json!([])), "{verified}");

@@ -12,22 +12,18 @@ use tiebeam_core::job::parse_job_id;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::member::NodeState;
 use tiebeam_core::proposal::{Acquire, Body, Expire, Intent, RecordedValue};
-use tiebeam_core::{Job, Path, State, Tree};
+use tiebeam_core::{Job, Path, State};
 use tiebeam_devices::cell::CheckFailureKind;
 use tiebeam_devices::probe_protocol::{Survey, SurveyResult};
 use tiebeam_executor::command::{self, CommandAction, IntentOutcome, Presence};
 use tiebeam_executor::expiry;
 use tiebeam_executor::run::ProposalOutcome;
 use tiebeam_jobs::world::stub;
-use tiebeam_jobs::world::{
-    CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
-    SealedSecret,
-};
+use tiebeam_jobs::world::{ChildJob, SealedSecret};
 use tiebeam_jobs::world::{Clock, Cluster, Devices, Secrets};
 use tiebeam_jobs::{CommandRequest, JobError, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::Seen;
 
 /// Unlike the daemon's world, this one would let a dry run act: the function must not try.
 #[derive(Clone)]
@@ -189,11 +185,11 @@ impl stub::StubWorld for JobWorld {
     }
 
     fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        command::unasked(&self.latest_state(), self.job, asked)
+        command::unasked(&World::latest_state(self), self.job, asked)
     }
 
     fn recorded(&self, key: &str) -> Option<Value> {
-        command::recorded(&self.latest_state(), self.job, key)
+        command::recorded(&World::latest_state(self), self.job, key)
     }
 
     fn record(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {

@@ -15,11 +15,8 @@ use tiebeam_core::proposal::Plan;
 use tiebeam_core::{Path, State, Tree, diff, job};
 use tiebeam_executor::command::{self, CommandAction, CommandRefusal, Presence};
 use tiebeam_jobs::world::stub;
-use tiebeam_jobs::world::{
-    CertificateInput, CheckedCertificate, ChildJob, CommandRequest, DebugArchive, DebugRequest,
-    DerivedSecret, SealedSecret, World,
-};
 use tiebeam_jobs::world::{Clock, Cluster, History, Secrets};
+use tiebeam_jobs::world::{CommandRequest, DerivedSecret, SealedSecret};
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};

@@ -1,0 +1,35 @@
+//! Returns a machine to service after the job that holds it has ended, however it ended.
+
+use super::root_job::RootJob;
+use serde_json::json;
+use tiebeam_core::State;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct HeldDevice {
+    device: String,
+    job: String,
+}
+
+/// The devices that jobs hold.
+pub(super) fn held_devices(state: &State) -> impl Iterator<Item = HeldDevice> {
+    let devices = state.config.at(&["devices"]).and_then(|node| node.as_map());
+    devices.into_iter().flat_map(|map| map.iter()).filter_map(|(device, entry)| {
+        let job = entry.as_map()?.get("held")?.text("job")?;
+        Some(HeldDevice { device: device.to_string(), job: job.to_owned() })
+    })
+}
+
+impl HeldDevice {
+    pub fn is_due(&self, state: &State) -> bool {
+        state.live_job(&self.job).is_none_or(|job| job.has_ended())
+    }
+
+    pub fn root_job(&self) -> RootJob {
+        RootJob {
+            name: "device_return",
+            params: json!({"device": self.device, "after": self.job}),
+            reason: format!("owed by {}", self.job),
+            held_device: Some(self.device.clone()),
+        }
+    }
+}
