@@ -1,4 +1,4 @@
-//! Where a member listens: `https://host:port`, or a unix socket.
+//! The address of a node: `https://host:port`, or a unix socket.
 //!
 //! Owns the reading of addresses from people and of `Location` from members. It must not let
 //! anything but TLS through.

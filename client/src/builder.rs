@@ -1,4 +1,4 @@
-//! How a client is put together: addresses, CA, credentials, patience.
+//! Builds a client from addresses, a CA certificate, credentials and timeouts.
 
 use crate::address::Address;
 use crate::call::{Caller, Credentials, Patience};

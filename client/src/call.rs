@@ -1,4 +1,5 @@
-//! One RPC call, brought to the master: redirects, other members, patience.
+//! Delivers one RPC call to the master. It follows redirects, tries other nodes and retries, so
+//! that the methods in `client` need not.
 //!
 //! Owns the decision what may be sent again. The rule: a request that cannot have arrived, or was
 //! answered with 302 or 503 (nothing of it was proposed then), may always be sent again; one that

@@ -1,4 +1,4 @@
-//! The cluster's wall clock, as far as a client needs it.
+//! Estimates the cluster's wall clock, for the timestamps in request ids.
 //!
 //! A `request_id` is a UUIDv7, and the cluster refuses one that looks too old. So its time is taken
 //! from the `Date` header of the answers, not from this machine's clock, which may be days off.

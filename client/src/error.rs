@@ -1,4 +1,4 @@
-//! What can go wrong in a call, typed.
+//! The errors of a call.
 //!
 //! One variant per operation that failed; `Display` never prints its source (the command line
 //! prints the chain once, at its edge). The methods answer the questions every caller has: which

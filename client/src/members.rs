@@ -1,5 +1,5 @@
-//! The members that one client knows: those it was given, those it learned from the cluster, and
-//! which of them answered last as the master.
+//! The nodes that a client knows, configured or discovered, and the last one that answered as
+//! master.
 //!
 //! It asks nobody and decides nothing about retries; `call` does. What is learned replaces what was
 //! learned before, never what was given.

@@ -1,5 +1,5 @@
-//! Where the names of members lead. A look-up has its own limit, apart from that of a connection:
-//! with a nameserver that is silent it takes five seconds, and then it is answered by the next one.
+//! Resolves host names. A lookup has its own timeout, because a dead nameserver takes five seconds
+//! before the next one is asked.
 //!
 //! The number that a name led to when a connection was made last is kept, and used where the
 //! look-up takes longer or fails.

@@ -1,4 +1,4 @@
-//! How a job is started: the keys of `kwargs` beside `params`.
+//! The options for starting a job: the keys of `kwargs` other than `params`.
 
 use serde_json::{Map, Value, json};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The chain of the history: how a record is bound to the one before it.
+//! The hash chain of the history, which links each record to the one before it.
 //!
 //! `this = SHA-256("tiebeam record 1\0" ‖ previous ‖ canonical)`, with `previous` as 32 raw bytes
 //! and `canonical` as RFC 8785 JSON of the record without its link. The first record's `previous`

@@ -1,4 +1,4 @@
-//! Reading JSON from strangers.
+//! Parses untrusted JSON, with limits on depth and size.
 //!
 //! This module owns the one way in which a request body becomes a `serde_json::Value`. The request
 //! path calls it with bytes that nobody has looked at, so it never panics, needs stack and memory

@@ -1,4 +1,4 @@
-//! Which name was meant by one that does not exist: for hints, on both sides of the wire.
+//! Suggests the nearest name for a mistyped one, in the client and in the daemon.
 
 /// Characters of a name that are compared; nothing here is longer.
 const CHARS_MAX: usize = 64;

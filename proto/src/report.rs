@@ -1,4 +1,4 @@
-//! Errors at the edge: the one place where a chain of causes becomes one line.
+//! Formats an error and its chain of causes as one line.
 
 use std::error::Error;
 

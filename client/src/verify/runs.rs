@@ -1,4 +1,4 @@
-//! Lines of one chain of hashes, however they are spread over files.
+//! Verifies runs of consecutive links of one hash chain, which may span several files.
 
 use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::{GENESIS, Hash};

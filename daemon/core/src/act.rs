@@ -1,5 +1,5 @@
-//! What State knows of jobs that act on devices. All of it comes with
-//! [`level::ACTS`](crate::level::ACTS); no older entry has any of these fields.
+//! The fields of State for jobs that act on devices. They need [`level::ACTS`](crate::level::ACTS),
+//! and no older entry has them.
 
 use crate::job::{Command, Job};
 use crate::lock::Lock;

@@ -1,4 +1,4 @@
-//! Is the call well formed: kwargs and parameters against a declaration.
+//! Validates a call's kwargs and parameters against the job's declaration.
 //!
 //! Checked once, at submission. Every refusal names the field and the way out; no value of a
 //! parameter is ever repeated in it, because it may be a secret in the wrong place.

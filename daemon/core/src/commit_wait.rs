@@ -1,4 +1,5 @@
-//! Who is awaited before a change is called committed, and who is named as pending.
+//! Decides which nodes must apply a change before it counts as committed, and which are reported as
+//! pending.
 
 use crate::state::State;
 

@@ -1,4 +1,4 @@
-//! What a job says of itself: the one source of its help, schema, rights, locks and secrets.
+//! A job's declaration: the one source of its help, schema, rights, locks and secrets.
 //!
 //! A declaration is static. Nothing of it is needed by apply: what depends on it is evaluated at
 //! submission and travels in the entry.

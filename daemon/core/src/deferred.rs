@@ -1,5 +1,5 @@
-//! Jobs whose deadline counts from their beginning: those with `not_before`, and those that wait
-//! for their turn. All of this comes with [`level::FIRMWARE`](crate::level::FIRMWARE).
+//! Deferred jobs, and jobs whose deadline starts only when they run. Both need
+//! [`level::FIRMWARE`](crate::level::FIRMWARE).
 
 use crate::job::Job;
 use crate::state::State;

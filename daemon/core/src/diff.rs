@@ -1,4 +1,4 @@
-//! The difference between two configurations, and the way back.
+//! Computes the difference between two configurations, and reverts one.
 //!
 //! Equal subtrees are recognised by hash, so a diff costs what changed. A subtree that appears or
 //! goes is one line; inside maps that stay, each leaf is a line of its own.

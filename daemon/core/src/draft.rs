@@ -1,5 +1,5 @@
-//! What a job function sees of State: a view that remembers what was looked at, and a place for
-//! what it wants changed. Out of a draft comes a [`Plan`].
+//! A job function's transaction on the configuration. It records reads and buffers writes, and
+//! yields a [`Plan`].
 
 use crate::diff;
 use crate::member::MemberChange;

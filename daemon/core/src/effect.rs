@@ -1,6 +1,5 @@
-//! What apply asks the shell to do. Effects are hints: what is due is a function of State, so an
-//! effect may be lost with the process and nothing is lost with it, except that archived records
-//! are made again by replaying the log.
+//! The side effects that apply asks the daemon to perform. An effect may be lost in a crash: due
+//! work follows from State, and replay archives records again.
 
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! When permits, tokens and one-time secrets expire.
+//! Decides whether a permit, token or one-time secret has expired, by cluster time and by the wall
+//! clock.
 //!
 //! Cluster time stands still while the cluster is off, and a wall clock can be set back. So each of
 //! them has an end on both clocks, and the first end that passes counts.

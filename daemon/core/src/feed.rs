@@ -1,4 +1,4 @@
-//! How far each feed has sent the history. This comes with [`level::FEEDS`](crate::level::FEEDS).
+//! Each feed's cursor in the history. Cursors need [`level::FEEDS`](crate::level::FEEDS).
 
 use crate::effect::ApplyResult;
 use crate::state::State;

@@ -1,4 +1,4 @@
-//! The first State of a cluster: what `tiebeamd init` makes.
+//! The initial State of a cluster, which `tiebeamd init` creates.
 
 use crate::path::path;
 use crate::schema::BUILT_IN_GROUPS;

@@ -1,4 +1,4 @@
-//! The feature level: what this version supports, and when a cluster may rise.
+//! Feature levels, which let two versions apply the same log alike during an upgrade.
 //!
 //! A version may bring jobs, rules of the configuration and ways to apply an entry that an older
 //! one does not know. All of them ask [`State::feature_level`], which the master raises by an entry

@@ -1,4 +1,4 @@
-//! What jobs hold while they run: read and write locks on paths.
+//! Read and write locks on paths, which jobs hold while they run.
 //!
 //! Two locks conflict if one path is a prefix of the other and one of them is `write`. `LockSet` is
 //! the one table of this; State keeps one for running and waiting jobs, the master a second one for

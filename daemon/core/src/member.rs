@@ -1,4 +1,4 @@
-//! Members: what a change of the raft group is called in a plan, and tokens to join.
+//! Membership changes, roles and join tokens.
 //!
 //! A change of membership travels as the context of raft's own entry: the proposal there and the
 //! change of the group take effect together or not at all. Who may be added where is decided by

@@ -1,5 +1,5 @@
-//! What a node tells of itself without a job: a wall clock that cannot be believed, a published
-//! file that was edited by hand.
+//! Status notices that a node sends without a job: a suspect wall clock, or a hand edit of the
+//! published file.
 //!
 //! A node may tell of no other one. What State keeps of it is only what keeps the same thing from
 //! being told twice, and what an administrator has accepted.

@@ -1,4 +1,4 @@
-//! What a node saw by itself and tells the cluster: logins, its own start and end, problems.
+//! Observations that a node reports to the cluster: logins, its own start and stop, problems.
 //!
 //! The node keeps its rows in a file of its own until State has them. Each row has a number, so one
 //! that comes twice counts once. The file has a name made at random: after it was lost, numbers

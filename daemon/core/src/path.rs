@@ -1,4 +1,4 @@
-//! Places in the configuration: RFC 6901 pointers without the first slash.
+//! Paths in the configuration: RFC 6901 pointers without the first slash.
 //!
 //! `users/alice` is the child `alice` of the section `users`; a slash inside a name is written
 //! `~1`, a tilde `~0`. The empty path is the whole tree. Paths name locks as well, where `*`

@@ -1,4 +1,5 @@
-//! What an entry of the raft log carries: numbered, append-only proposals.
+//! The payloads of raft log entries. Their numbers are a stored format, so variants are only
+//! appended.
 //!
 //! A number is never reused and a body's fields are only ever added, with defaults; so a log of any
 //! released version can be read. Everything that depends on a job's declaration was evaluated by

@@ -1,4 +1,4 @@
-//! Idempotency keys: which call made which job.
+//! Idempotency keys, which map a `request_id` to the job that it started.
 //!
 //! The cluster keeps the newest [`REQUEST_IDS_MAX`] keys for 24 hours of cluster time. What falls
 //! out moves a floor up: a UUIDv7 made before the floor may have been used, so it is refused and

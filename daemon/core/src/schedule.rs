@@ -1,5 +1,5 @@
-//! What may run now: jobs start in the order of submission; one that conflicts with a running or
-//! an earlier waiting job waits, the rest overtake.
+//! Decides which queued jobs may start. Jobs start in submission order, and overtake only jobs
+//! whose locks do not conflict.
 
 use crate::lock::{Lock, LockSet};
 use crate::state::State;

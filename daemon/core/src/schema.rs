@@ -1,5 +1,5 @@
-//! What a configuration may look like: the shape of each built-in section, the users' own schemas
-//! under `app`, and the rules that span sections.
+//! Validates a configuration: the built-in sections, the users' schemas under `app`, and the rules
+//! that span sections.
 //!
 //! Checked before a change is proposed, for a quick answer, and again in apply, for the truth.
 //! What is checked depends on what changed; the order of findings is that of paths.

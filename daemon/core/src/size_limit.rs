@@ -1,4 +1,4 @@
-//! How large the configuration may become.
+//! The size limit of the configuration, and the reserve above it.
 //!
 //! Users have 4 MiB. What keeps machines and cluster safe must work in a full configuration, too,
 //! so holds, members and logins have a reserve above that.

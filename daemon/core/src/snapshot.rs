@@ -1,4 +1,4 @@
-//! State as bytes: what a snapshot holds. One line of header, then JSON.
+//! Serializes State for a snapshot: one header line, then JSON.
 //!
 //! The header names the format, so that a later version can tell what it reads and an older one
 //! refuses what it cannot.

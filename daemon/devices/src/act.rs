@@ -1,4 +1,4 @@
-//! One request that changes something, as a job hands it to the probe.
+//! The request that a job sends to the probe to change a device.
 //!
 //! An intent holds the digest of this JSON. A later field must therefore be left out where it has
 //! its default, or a job that an older version began would end in doubt.

@@ -1,4 +1,4 @@
-//! Where a device or its BMC is: a name, IPv4 or `[IPv6]`, with an optional port.
+//! The address of a device or its BMC: a name, IPv4 or `[IPv6]`, with an optional port.
 
 use crate::hostlist;
 use ipnet::IpNet;

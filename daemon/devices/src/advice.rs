@@ -1,4 +1,4 @@
-//! Advice: rules that name an act for a row, and how often each rule has helped.
+//! Advice rules, which suggest an action for a device's status, and their success counts.
 
 use crate::entry::read_fields;
 use crate::registry::Registry;

@@ -1,4 +1,4 @@
-//! What one check found of one device.
+//! The result of one check on one device.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

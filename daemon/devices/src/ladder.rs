@@ -1,4 +1,4 @@
-//! The ladder: ever harder ways to restart a machine, and which of them a machine is fit for.
+//! The escalation of a restart: its steps from gentle to hard, and those that a machine supports.
 
 use crate::act::{DeviceRequest, Power};
 use crate::entry::Device;

@@ -1,4 +1,4 @@
-//! Devices: machines that the cluster looks after and that need not run the daemon.
+//! Pure rules for devices: machines that the cluster manages, and that need not run the daemon.
 //!
 //! The [`registry`] holds each device's [`entry`]; [`select`] and [`hostlist`] choose among the
 //! devices. Jobs send an [`probe_protocol`] to the probe, the

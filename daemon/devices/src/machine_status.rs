@@ -1,4 +1,4 @@
-//! A machine as one look shows it to an act. Jobs record sights, so the fields are a format.
+//! A machine's status from one poll. Jobs record it, so the fields are a stored format.
 
 use crate::cell::{CheckFailure, CheckFailureKind};
 use crate::check::Check;

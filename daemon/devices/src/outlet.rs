@@ -1,4 +1,4 @@
-//! Which outlets feed a device, and whether that device has them to itself.
+//! Finds the PDU outlets that power a device, and whether other devices share them.
 
 use crate::address::Address;
 use crate::entry::Device;

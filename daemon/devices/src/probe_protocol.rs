@@ -1,4 +1,4 @@
-//! What jobs ask of the probe, and what the probe answers.
+//! The messages between jobs and the probe process.
 //!
 //! These types travel as JSON between members of two versions, and to a program on disk that may be
 //! newer than the daemon. Fields are therefore only added, each with a default.

@@ -1,4 +1,4 @@
-//! Whether a machine has restarted, from looks alone: it was seen down, and then up again.
+//! Detects a restart from polls alone: the machine was down, and then up again.
 
 use crate::entry::Device;
 use crate::machine_status::MachineStatus;

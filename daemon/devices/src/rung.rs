@@ -1,4 +1,4 @@
-//! The names of the ways to restart a machine, as entries and calls write them.
+//! The names of the steps of a restart's escalation, as entries and calls spell them.
 
 use serde::Deserialize;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Which devices a call is about: names, ranges, groups, labels, makers, and `!` for "not these".
+//! Selects devices by names, ranges, groups, labels and makers. `!` excludes.
 
 use crate::hostlist;
 use crate::registry::Section;

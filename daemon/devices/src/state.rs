@@ -1,4 +1,5 @@
-//! A device's state, from evidence alone: silence is never called off.
+//! Derives a device's state from its checks. A device that does not respond is never reported as
+//! off.
 
 use crate::cell::{Cell, CheckFailureKind};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The table of devices: which columns a call gets, and its flat rows, worst first.
+//! Builds the status table of devices: its columns, and flat rows with the worst first.
 
 use crate::cell::CheckFailureKind;
 use crate::check::Check;

@@ -1,4 +1,4 @@
-//! The rules among the entries of the registry.
+//! Validates the rules that span several entries of the device registry.
 
 use crate::advice::Rule;
 use crate::check::Check;

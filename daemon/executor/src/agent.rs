@@ -1,5 +1,5 @@
-//! A node's side of commands: which ones it tends, and for each one step after the other from the
-//! look into its journal to a report that is in the log.
+//! The state machine by which a node runs its commands, from reading the journal to a result in the
+//! log. It does no I/O, so the simulation runs it too.
 //!
 //! It acts on State as its node has applied it, once that has caught up with what was committed at
 //! the start: a State of the past has commands open that were given up while the node was away.

@@ -1,5 +1,5 @@
-//! What a job's function is told of a command that it asks for: a command is named by its key and
-//! the digest of its arguments, and what is recorded of it comes back at once.
+//! Decides the next step for a command that a job requests. A command is identified by its key and
+//! digest, and a recorded result is returned at once.
 
 use crate::Leadership;
 use crate::run::ProposalOutcome;

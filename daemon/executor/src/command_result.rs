@@ -1,4 +1,4 @@
-//! How commands end, in the words of the journal, of reports and of records. Values only.
+//! The result of a command, as the journal, reports and records store it.
 
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::record::CommandRecord;

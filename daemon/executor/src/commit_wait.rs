@@ -1,5 +1,5 @@
-//! When a change may be called committed: who is awaited, for how long, and who may say so. Who
-//! counts as applied or pending is core's, [`State::awaited`].
+//! Decides when a change counts as committed, and how long to wait for nodes. [`State::awaited`]
+//! says which nodes count.
 
 use crate::Leadership;
 use tiebeam_core::commit_wait::{CommitStatus, MemberProgress};

@@ -1,5 +1,5 @@
-//! Requests to devices have a time, after which they send nothing. So an end that nobody reports
-//! becomes definite by waiting, and no lock stays in doubt.
+//! Deadlines of requests to devices. An expired request sends nothing, so a lost result becomes
+//! definite and no lock stays in doubt.
 
 use crate::run::should_stop;
 use tiebeam_core::State;

@@ -1,4 +1,4 @@
-//! Faults on purpose: a step of this crate may be left out, to prove that a test notices.
+//! Fault injection: a test can skip one step of this crate, to prove that the simulation notices.
 //!
 //! Which steps are left out is a type that a driver chooses. The daemon's is [`NoFaults`], for which
 //! the answer is the constant no: a fault is not switched off in it, it was never compiled in. A

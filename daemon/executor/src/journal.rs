@@ -1,5 +1,4 @@
-//! A command's journal on its node: its lines, what they say together, and what may follow from
-//! them.
+//! The lines of a command's journal, their summary, and the decisions that follow from it.
 //!
 //! The daemon and the shim are the only writers, and every decision is "lock, read, append":
 //! whichever of a shim that begins and a daemon that fences comes first, the other one sees it.

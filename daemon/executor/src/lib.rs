@@ -1,5 +1,5 @@
-//! What is decided while jobs run: which of them a master takes up, what it proposes and in which
-//! order, what a node does with a command, and when a wait is over. Nothing here does any of it.
+//! The decisions of job execution: scheduling, proposals, commands on a node, and timeouts. The
+//! crate does no I/O, so the daemon and the simulation share it.
 //!
 //! Every module is a state machine or a plain function over [`State`] and the
 //! words of its driver: no clock, no thread, no file, nothing random. There are two drivers, the

@@ -1,5 +1,5 @@
-//! The function of one job on a master: against which State it runs, when it is to stop, how it
-//! ended, and what becomes of its end in the log.
+//! The state machine that drives one job function on the master, from its start through
+//! cancellation to its result in the log.
 //!
 //! Its driver runs the function; all that it has to know is in [`JobDriver`]. What fails because the
 //! master moved is nobody's outcome: whoever leads runs the function again.

@@ -1,4 +1,5 @@
-//! A master's look at State: what it schedules, gives up, runs and stamps, and in which order.
+//! The master's scheduler. From State alone it decides which jobs to start, time out and stamp as
+//! committed.
 //!
 //! It acts on [`State::due`] and on nothing else, so taking over after a crash is the same as going
 //! on: jobs that State says are running get their function run again, and recorded results come

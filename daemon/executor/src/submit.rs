@@ -1,5 +1,5 @@
-//! A call's way into the log: the checks, the request id, what is submitted, and whether the job is
-//! done in one entry or waits for its locks.
+//! Admission of a call: validation, idempotency, and the choice between running in one entry and
+//! queueing for locks.
 //!
 //! Checks are in this order: are kwargs and parameters well formed, may the caller, was the call
 //! made before. A driver brings what is secret or random: nonce, commitments, the seal.

@@ -1,6 +1,5 @@
-//! One connection, from its first request to its last: who is at the other end, and hyper's loop
-//! with the front's timers around it. `listen` and `unix` make connections; `http` answers their
-//! requests.
+//! Serves one connection: it identifies the peer, and runs hyper with the front's timeouts.
+//! `listen` and `unix` accept connections, and `http` handles their requests.
 
 use super::Shared;
 use super::drain::IDLE_WHILE_DRAINING;

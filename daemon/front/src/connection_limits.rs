@@ -1,4 +1,4 @@
-//! Who may connect now: connections, handshakes, handshakes per source, bytes of bodies.
+//! Limits on connections, on handshakes in all and per source, and on bytes of request bodies.
 //!
 //! Counters and semaphores only; `listen` asks before it serves a connection, `body` before it
 //! keeps a byte. A connection over the limit is closed at once; a handshake over its limit waits

@@ -1,4 +1,4 @@
-//! One call, whatever protocol brought it: the front's own methods, else the service's.
+//! Dispatches one call of any protocol to a built-in method or to the service.
 //!
 //! [`Context`] is what the calls of one request share. The front's own methods are the
 //! introspection of XML-RPC, `system.multicall` and `rpc.discover`; they need no state, so every

@@ -1,4 +1,4 @@
-//! The end of the front: a stop signal, and the connections that are still there.
+//! Graceful shutdown of the front: a stop signal, and a count of open connections.
 //!
 //! A request that was read is answered. So draining is in this order: listeners close;
 //! connections without a request close; the others finish what they have, and calls that wait see

@@ -1,4 +1,4 @@
-//! From an accepted TCP stream to a connection: first byte, TLS handshake, what it settled.
+//! Turns an accepted TCP stream into a TLS connection, for a client or for a peer.
 //!
 //! Runs in the connection's own task under [`HANDSHAKE`], with its turn among the handshakes. A
 //! client that speaks plain HTTP gets one line that says so; a peer is handed to the peers' door

@@ -1,4 +1,4 @@
-//! The small `GET` endpoints: who is master, is the node well, its metrics.
+//! The small `GET` endpoints: the master's address, health and metrics.
 //!
 //! They need no login, but for `/metrics`, and no master, so that load balancers and people can ask
 //! any node. Called by `http`.

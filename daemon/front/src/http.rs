@@ -1,4 +1,4 @@
-//! HTTP: which endpoint a request is for, and the checks on it in their order.
+//! Routes an HTTP request to its endpoint, and runs the checks on it in order.
 //!
 //! `Origin` and `Host`; then, for a call: no login, 401; the body, read and parsed under its
 //! limits; a call for the master on another node, 302 or 503 with the login not looked at; the

@@ -1,4 +1,4 @@
-//! Whether a connection has an open request, and since when it has none.
+//! Tracks the open requests of a connection, for its idle timeout.
 //!
 //! The idle limit runs only while no request is open, and the head limit only from the first byte
 //! of a head to its last; hyper's own head timer starts with the wait for the next request and

@@ -1,4 +1,4 @@
-//! `/join`: the door for nodes that are no members yet.
+//! `/join`: the endpoint for nodes that are not members yet.
 //!
 //! There is no login: the body carries a token, which the service checks. It is for the master
 //! alone, so that wrong tokens are counted and slowed down in one place; any other node says where

@@ -1,4 +1,5 @@
-//! Reading a request's claim: `Authorization`, else the client certificate, else the socket's peer.
+//! Extracts a request's credentials: `Authorization`, else the client certificate, else the
+//! socket's peer.
 //!
 //! Nothing is verified here; [`super::service::Service::login`] does that. A header that is not
 //! understood is a claim that cannot be true, not the absence of one. Who is refused is told how to

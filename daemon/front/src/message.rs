@@ -1,5 +1,5 @@
-//! The body of an RPC request, whichever of the three protocols it speaks: read, asked where it
-//! may run, run. `http` knows no protocol but through this.
+//! Parses and runs the body of an RPC request in any of the three protocols, so that `http` needs
+//! to know none.
 
 use super::Shared;
 use super::dispatch::{self, Context, is_login};

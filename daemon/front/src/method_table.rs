@@ -1,4 +1,4 @@
-//! The method table: jsonrpsee's, behind a layer of ours.
+//! The JSON-RPC method table, which wraps jsonrpsee's.
 //!
 //! Every method is registered once, with a closure that asks [`Context::call`]; what belongs to a
 //! call (its context, its arguments, already parsed) travels in jsonrpsee's `Extensions`, so that

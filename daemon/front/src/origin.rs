@@ -1,4 +1,4 @@
-//! A browser must not be turned against the cluster.
+//! Checks `Origin` and `Host`, against cross-site requests and DNS rebinding.
 //!
 //! A page that its user has open can make a browser send requests here, and a name that it
 //! controls can be pointed at this address. Such requests carry `Origin`, `Sec-Fetch-Site` or a

@@ -1,5 +1,5 @@
-//! What a job record keeps of a request: headers by allow-list, cut and cleaned; the path without
-//! its query; of `Authorization` the scheme and the user, never the secret.
+//! The details of an HTTP request that a job's record stores: allow-listed headers, the path
+//! without its query, and the login's scheme and user. No secret is among them.
 
 use super::connection::Peer;
 use super::login;

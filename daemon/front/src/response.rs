@@ -1,5 +1,4 @@
-//! Answers: every response that the front gives is made here, so that status, headers and
-//! challenges have one form each. Used by everything that answers HTTP.
+//! Builds every HTTP response of the front, so that statuses, headers and challenges are uniform.
 
 use super::open_calls::Charge;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! The seam between the front and the rest of the daemon: one trait, and the types it speaks.
+//! The trait through which the front calls the rest of the daemon. It keeps State out of the front.
 //!
 //! The front knows connections, requests and protocols; it knows nothing of State, jobs or
 //! passwords. Whatever it needs from there is asked through [`Service`]. The daemon implements the

@@ -1,4 +1,5 @@
-//! What a command prints: kept up to a limit, counted beyond, hashed, and shown in part.
+//! Captures a command's output. Bytes up to a limit are stored and hashed, and further ones are
+//! only counted.
 //!
 //! Owns the output file while the shim writes it, the replacement of secrets before a byte of them
 //! reaches a file, and the excerpt that records carry. Called by the shim (writing) and the host

@@ -1,4 +1,4 @@
-//! What a command is, how it ends, and the form in which the daemon hands it to the shim.
+//! A command, its result, and the request in which the daemon passes it to the shim.
 //!
 //! A command has a shape for each who handles it, and none sees more than it needs: the agent gives
 //! a [`CommandStart`] with its [`CommandSpec`], the shim gets an `ShimRequest`, and its child, which

@@ -1,4 +1,4 @@
-//! What became of a command: the journal's story, compared with the processes that live.
+//! Determines a command's state by comparing its journal with the live processes.
 //!
 //! Owns the step from "a shim was there" to "it is gone and left no end": the leftovers are
 //! killed, the finding goes into the journal. Also moves large outputs to the blobs. Called by

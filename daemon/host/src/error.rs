@@ -1,4 +1,4 @@
-//! What can go wrong with a command on this node, one variant per operation that failed.
+//! The errors of running a command, with one variant for each operation that can fail.
 //!
 //! Called by everything in `host`; the node agent turns these into results of commands. A
 //! message names the node setting that stands in the way, where one does.

@@ -1,4 +1,5 @@
-//! The command journal: what this node has started, ended and refused, one folder per command.
+//! The command journal: a durable record of the commands that this node started, ended or refused,
+//! one directory each.
 //!
 //! Owns `<journal>/<job>/<key>/` and the file `journal` in it: checksummed JSON lines, appended
 //! under an exclusive lock and synced. What the lines mean and what may follow from them is in

@@ -1,4 +1,4 @@
-//! The last stage before a program: the shim's child becomes the program.
+//! The last step of starting a command: the shim's child executes the program.
 //!
 //! Owns everything a process does to itself before it turns into the program: session, cgroup,
 //! user, limits, folder. It reads what to do from the front of its standard input and leaves the

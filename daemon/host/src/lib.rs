@@ -1,4 +1,5 @@
-//! Commands on this node: started once, watched by a shim, found again after any crash.
+//! Runs commands on this node. Each starts at most once, under a shim, and is found again after a
+//! crash.
 //!
 //! Owns `<data>/journal/` and the outputs in `<data>/blobs/`. The node agent calls it with a
 //! command that the log holds; it answers with how the command ended, or with what is known if that

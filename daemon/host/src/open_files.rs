@@ -1,4 +1,4 @@
-//! How many files this process may have open, and how many its commands may.
+//! The limits on open files, for this process and for its commands.
 //!
 //! A daemon that is started from a shell or in a container often gets 1,024, which a few hundred
 //! idle clients use up. So the limit is raised as far as the system lets it. Programs get the one

@@ -1,4 +1,4 @@
-//! Which programs this node runs, as which OS users.
+//! The exec policy: the programs that this node may run, and the OS users for them.
 //!
 //! Owns [`ExecPolicy`], the `exec` part of the node settings, and the decision it makes. Whoever
 //! is root on a node decides for that node; nothing of it is replicated. It reads the file system

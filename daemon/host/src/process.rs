@@ -1,4 +1,4 @@
-//! Processes as `/proc` shows them: who is alive, who descends from whom, when one ends.
+//! Reads processes from `/proc`: liveness, ancestry and exit.
 //!
 //! A process is named by its id, its start time and the boot it lives in, so that a process id
 //! that was given again is never taken for the process that had it before. Called by the shim

@@ -1,4 +1,4 @@
-//! The tree of processes that a command becomes, and how all of it is ended.
+//! Finds and stops all processes of a command.
 //!
 //! Owns the cgroup of a command. With a version 2 cgroup (`Delegate=yes` in the unit) the kernel
 //! knows the whole tree and ends it at once; without one, the shim is the reaper of its orphans

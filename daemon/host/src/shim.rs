@@ -1,4 +1,4 @@
-//! The shim: the process that watches over one command and outlives the daemon.
+//! The shim: a process that supervises one command and outlives the daemon.
 //!
 //! Owns the command's program from its start to the last of its processes: it captures the
 //! output, keeps the time, stops the tree when asked (SIGTERM, or the file `stop`), and writes

@@ -1,4 +1,5 @@
-//! The start of a command: intent, shim, order, confirmation.
+//! Starts a command: it journals the intent, spawns the shim, sends the request and awaits the
+//! confirmation.
 //!
 //! Owns the daemon's side of a start. It blocks (the disk, a pipe) and therefore runs on a
 //! blocking thread; it starts the shim with `posix_spawn` (nothing that would make the standard

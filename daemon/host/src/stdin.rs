@@ -1,4 +1,5 @@
-//! Standard input on its way to a program that reads it when it likes, or never.
+//! Writes a command's standard input without blocking, because the program may read it late or
+//! never.
 //!
 //! Owns the shim's end of the pipe. It never blocks: the shim has to keep time meanwhile.
 

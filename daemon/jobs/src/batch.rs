@@ -1,4 +1,4 @@
-//! Doing something on many nodes: batch by batch, all nodes of a batch at once, and one answer.
+//! Runs a command on many nodes in batches, and merges the results.
 //!
 //! One node of many that fails makes the whole job fail, with each node's result in the output; it
 //! is never plain ok. A node whose end is not known makes it indeterminate.

@@ -1,4 +1,4 @@
-//! How a job function ends when it does not end well.
+//! The errors of a job function, and the outcome that each one gives.
 
 use serde_json::Value;
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! What a job is.
+//! The type of a job: a declaration and a function.
 
 use crate::error::JobError;
 use crate::run::Run;

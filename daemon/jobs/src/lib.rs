@@ -1,4 +1,4 @@
-//! The jobs, one file each in the folder of their group, and the small API they see.
+//! The built-in jobs, one file each in the folder of their group, and the small API that they use.
 //!
 //! A job is a static [`Job`]: a declaration (the one source of help, schema, rights, locks and
 //! secrets) and one async function that sees only a [`run::Run`]. Job functions touch no file,

@@ -1,5 +1,5 @@
-//! What a job function sees: its parameters, a view of the configuration that remembers what was
-//! read, and the outside through [`World`].
+//! The context of a job function: its parameters, a transaction on the configuration, and the
+//! [`World`].
 
 use crate::error::JobError;
 use crate::reader::HistoryReader;

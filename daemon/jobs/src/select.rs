@@ -1,4 +1,4 @@
-//! Which nodes a job is about: ids, names, `label=value`, `group:g`, `all`.
+//! Selects nodes by ids, names, `label=value`, `group:g` or `all`.
 //!
 //! The answer depends on the configuration alone, never on who answers just now: a job that is run
 //! again by a new master must ask for the same commands.

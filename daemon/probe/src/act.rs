@@ -1,4 +1,5 @@
-//! The probe for one act: the order comes on standard input, the output is the job's evidence.
+//! The probe process for one action. It reads the request from standard input, and its output is
+//! the job's evidence.
 
 use crate::bmc::{self, BmcOperation};
 use crate::power_cycle::PowerSwitch;

@@ -1,4 +1,4 @@
-//! Shared answers: ten dashboards that ask the same cost a device one look.
+//! Caches the results of checks, so that ten dashboards cost a device one poll.
 
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

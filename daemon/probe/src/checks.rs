@@ -1,4 +1,4 @@
-//! The cells of one device, and its state.
+//! Runs the checks of one device, and derives its state.
 
 use crate::bmc::{self, BmcOperation, Report};
 use crate::cache::{ResultCache, lock};

@@ -1,4 +1,4 @@
-//! Finding a credential in an order.
+//! Looks up a credential in a probe request.
 
 use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::probe_protocol::{DeviceCredential, DeviceCredentials};

@@ -1,4 +1,4 @@
-//! The end of an act's time. The master counts on it: afterwards another act may begin.
+//! The deadline of an action. The master relies on it, because another action may start afterwards.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! HTTP to ordinary servers, for which an authority vouches: stores of images, receivers of feeds.
+//! The HTTP client for servers with CA-signed certificates: image stores and feed receivers.
 
 use reqwest::{Certificate, ClientBuilder};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What all surveys of a member may use at once.
+//! Concurrency limits that all surveys of a node share.
 
 use std::time::Duration;
 use tokio::sync::Semaphore;

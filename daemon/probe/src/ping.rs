@@ -1,4 +1,4 @@
-//! ICMP echo, by one connected socket for each look.
+//! ICMP echo, with one connected socket for each ping.
 
 use crate::limits::with_socket;
 use crate::net;

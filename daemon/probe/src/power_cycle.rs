@@ -1,5 +1,5 @@
-//! Off and on in one process, so that no cancel and no change of masters comes between the two.
-//! A BMC's own cycle is never used: an "on" after that would prove nothing.
+//! Powers a device off and on in one process, so that no cancel or failover comes between the two.
+//! The BMC's own cycle is never used, because reading "on" after it would prove nothing.
 
 use crate::bmc::{self, BmcOperation};
 use crate::report::{Done, print_line};

@@ -1,4 +1,4 @@
-//! What the probe of an act tells its job.
+//! The output of an action's probe, which its job reads.
 
 use std::io::Write;
 use tiebeam_devices::cell::CheckFailure;

@@ -1,4 +1,4 @@
-//! What the looks of one survey share: its order, and its time.
+//! The request and the deadline that the checks of one survey share.
 
 use crate::cache::Freshness;
 use std::collections::BTreeMap;

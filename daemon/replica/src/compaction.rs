@@ -1,5 +1,5 @@
-//! Which prefix of the log may be dropped: one that an older snapshot covers, and whose records a
-//! majority of voters has durably in its history.
+//! Log compaction. A prefix may be dropped once an older snapshot covers it and a majority of
+//! voters has its records on disk.
 //!
 //! Pure bookkeeping; a shell tells of its snapshots and of what members said, and asks. Nothing
 //! here touches a log. A member that is away does not hold the others up as long as a majority is

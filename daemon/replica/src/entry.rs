@@ -1,4 +1,5 @@
-//! What the log holds: positions, entries, the hard state, and groups that are persisted as one.
+//! The contents of the log: positions, entries, the hard state, and batches that are persisted
+//! together.
 //!
 //! Plain values without behaviour, shared by the node, the log and the shells. Payloads are opaque
 //! bytes here; what they mean is known above this crate.

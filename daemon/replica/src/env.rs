@@ -1,4 +1,5 @@
-//! The seams between the replica and the outside world: disk, clock, randomness.
+//! The traits through which the replica reaches disk, clock and randomness, so that tests can
+//! replace them.
 //!
 //! The replica touches nothing itself. The daemon implements these traits over the real machine, a
 //! simulation implements them over memory ([`mem`]), and neither side knows which one it has. This

@@ -1,4 +1,4 @@
-//! Who is in the raft group, and how one change alters it.
+//! The voters and learners of the raft group, and changes to them.
 //!
 //! Pure values. The node uses them to refuse a change before it is proposed; the apply thread uses
 //! the same function to know the members at every applied index (a snapshot names them). Members

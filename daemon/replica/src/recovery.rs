@@ -1,4 +1,4 @@
-//! From the files of a data folder to what a node starts with; and the very first files.
+//! Recovers a node's snapshot and log from its data directory, and creates them for a new node.
 //!
 //! Owns the rules for combining the newest whole snapshot with the log. Called once at start, by
 //! the daemon, by a simulation, and by `tiebeamd check` ([`verify`]). It never guesses: what does

@@ -1,4 +1,4 @@
-//! One node on one thread: the whole loop of a shell, without threads, network or real disk.
+//! Drives one node on one thread, without a network or a real disk, for tests.
 //!
 //! Shows how the parts belong together and lets the simulation of one node, and tests, run them:
 //! [`TestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state behind [`Apply`]. What the

@@ -1,4 +1,4 @@
-//! Collects facts about access for the audit trail, so that no attacker can fill it.
+//! Aggregates logins and denials for the audit trail, so that an attacker cannot flood it.
 //!
 //! This module owns the collection: at most one record per fact, source, user and denied job each
 //! 10 s, with a count; at most 100 sources a minute; the rest as one sum. It is pure: the times are

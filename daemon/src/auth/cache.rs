@@ -1,4 +1,4 @@
-//! Remembers for some minutes that credentials were right, so that a request does not pay a hash.
+//! Caches successful logins for some minutes, so that a request needs no password hash.
 //!
 //! This module owns the memory of successes and the flights of verifications under way: calls with
 //! the same credentials at the same time pay one hash. The key is an HMAC, under a random key of

@@ -1,4 +1,4 @@
-//! Who is calling: passwords, bearer tokens, client certificates, the unix socket.
+//! Authentication by password, bearer token, client certificate or unix socket.
 //!
 //! This module owns the answer to that one question, its price and its slow-down; what a caller may
 //! do is decided elsewhere. It sees users through [`Users`] and keeps no copy of them. A user who

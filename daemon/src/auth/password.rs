@@ -1,4 +1,4 @@
-//! Passwords: how they are hashed and verified, and which ready hashes are taken.
+//! Hashes and verifies passwords, and validates imported hashes.
 //!
 //! This module owns argon2id (19 MiB, t=2, p=1), the crypt hashes of migrated users, and the limit
 //! on both: a hash takes about 10 ms and 19 MiB, so it runs on blocking threads behind a semaphore

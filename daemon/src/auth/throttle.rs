@@ -1,4 +1,5 @@
-//! Slows down who guesses: a delay per user *and* source, never per user alone.
+//! Throttles password guessing. The delay is per user and source, so that nobody can lock a user
+//! out.
 //!
 //! This module owns the count of failures and of attempts under way. A failed login is answered
 //! with 401, later with each failure in a row, never later than 2 s; a right password is never

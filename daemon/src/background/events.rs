@@ -1,4 +1,4 @@
-//! Watches for events: a clock that is set, problems that last, and what `office` finds.
+//! Records events for clock steps, lasting problems and changes of leadership.
 
 use super::health::{Problem, problems};
 use super::leadership_events::{LeadershipTracker, clock_step};

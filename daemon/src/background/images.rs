@@ -1,4 +1,5 @@
-//! This member's copies of firmware files: what the configuration names is fetched, the rest goes.
+//! Replicates firmware files. It fetches those that the configuration names, and deletes the
+//! others.
 
 use crate::cluster::rpc::{self, ANSWER_WAIT};
 use crate::engine::Engine;

@@ -1,5 +1,5 @@
-//! What a master tells of its office and of the other members: why it leads, who failed, who fell
-//! silent and who is back. Every member keeps these books, so the next master goes on with them.
+//! Records elections and member failures as events. Every node tracks them, so that the next master
+//! can continue.
 
 use super::members::reconcile::facts_of;
 use super::observations;

@@ -1,7 +1,5 @@
-//! What a node does unasked: it publishes the configuration (`publish`), keeps the history within
-//! its bound (`retention`), renews certificates, does what it owes its members, copies outputs of
-//! commands, tells of itself and of what it saw (`notices`, `events`, `tell`) and knows how it is
-//! (`health`).
+//! The background loops of every node: publishing, retention, certificates, membership, replication
+//! of outputs and images, events, feeds and health.
 
 pub mod certificates;
 pub mod disk_space;

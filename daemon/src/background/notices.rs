@@ -1,6 +1,5 @@
-//! What this node tells the cluster of itself, so that everybody who follows events hears of it:
-//! its wall clock, when that can no longer be believed or can again, and hand edits of the
-//! published file.
+//! Reports this node's status to the cluster: a suspect wall clock, and hand edits of the published
+//! file.
 //!
 //! The log, `/health` and the metrics of the node itself say the same without any master; here is
 //! only the way to the others. Who calls it has found out; nothing is looked for here.

@@ -1,4 +1,4 @@
-//! Tells the cluster what this node has seen, until its State has it.
+//! Sends this node's observations to the master, until its own State has them.
 //!
 //! What waits is in the file `notices` ([`crate::local::observation_spool`]), so a node that stops without a
 //! master tells it after its next start.

@@ -1,5 +1,4 @@
-//! Retention: how much of the history this node holds, the cut that keeps it within its bound, and
-//! the pruning of records of reads.
+//! Retention. It measures the history, truncates it to its limit, and prunes records of reads.
 //!
 //! Which records are given up is decided once, by the master, from its own disk, and travels as an
 //! entry: so all nodes have the same floor, and the job ids below it are unknown everywhere. Which

@@ -1,4 +1,4 @@
-//! Whose wall clock can be believed: this node's and the members', by the median of the voters.
+//! Detects wrong wall clocks by comparing each node with the median of the voters.
 //!
 //! Members tell their clocks with their facts; they are kept by this node's monotonic clock, so
 //! that a step of its wall clock is not taken for one of a member that is away. Where fewer than

@@ -1,5 +1,5 @@
-//! Calls that members passed on and that wait here, on the master: each can be told that its member
-//! drains, and is answered then as if this node did.
+//! Forwarded calls that wait on the master. A forwarding node that shuts down ends them, as a local
+//! shutdown would.
 
 use super::lock;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! This node among the others: who the members are, what they reported, whom the master awaits.
+//! This node's view of the cluster: the members, their reports, and the nodes that a commit waits
+//! for.
 //!
 //! `peer` is the channel between members, `ask` a question over it. `report` is what a member tells
 //! its master; `commits` lets calls wait until the awaited members have applied their change;

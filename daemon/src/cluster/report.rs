@@ -1,5 +1,5 @@
-//! What a member tells its master after each batch that it applied, and what the master tells the
-//! members of each other's histories.
+//! Progress reports: a member's to the master after each applied batch, and the master's to the
+//! members about each other's histories.
 //!
 //! Fixed numbers, little-endian, behind a format byte; a later version appends fields, and an
 //! earlier one ignores what it does not know.

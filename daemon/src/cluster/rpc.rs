@@ -1,5 +1,4 @@
-//! Asking other members, by requests of the peer channel. What is asked, and what an answer means,
-//! is known where it is needed; `service/members.rs` is the other end.
+//! The client side of requests to peers. `service/peers.rs` handles them.
 
 use super::Cluster;
 use crate::cluster::peer::PeerError;

@@ -1,4 +1,4 @@
-//! Which snapshot this node was offered and is to fetch: the newest order stands.
+//! The snapshot that this node was offered and has to fetch. A newer offer replaces an older one.
 
 use super::lock;
 use std::sync::Mutex;

@@ -1,6 +1,5 @@
-//! Snapshot files that members fetch: one that was begun can be read to its end, although newer
-//! ones have taken its place on the disk meanwhile. Under load that takes seconds, on a slow line
-//! the fetch takes longer.
+//! Keeps snapshot files open while peers fetch them, so that a download can finish after newer
+//! snapshots have replaced the file.
 
 use super::lock;
 use crate::local::disk::DataDisk;

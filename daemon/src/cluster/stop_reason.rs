@@ -1,4 +1,4 @@
-//! Last words: why a member stops, as it told the others with its last frame.
+//! Stop reasons, which a member sends to the others in its last frame.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! Which voters may lead, and in which order they are to be the next master.
+//! Decides which voters may lead, and ranks them as successors of the master.
 //!
 //! Rules over State and reports; `keeper` and whoever hands leadership over go by them.
 

@@ -1,5 +1,5 @@
-//! Codes that stand for a login where a browser can send none: in a link. Each is good once, for a
-//! moment, and only on the member that made it.
+//! One-time codes that authenticate a link in a browser. Each is valid briefly, and only on the
+//! node that issued it.
 
 use crate::local::keys::cluster::random;
 use crate::local::keys::one_time_hash;

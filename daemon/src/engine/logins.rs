@@ -1,4 +1,4 @@
-//! Logins against the newest State: who proved to be whom, and whether that still stands.
+//! Checks logins against the newest State, to find those that were revoked or have expired.
 
 use super::Engine;
 use super::propose::propose_via_master;

@@ -1,4 +1,4 @@
-//! The running node: what its parts have in common.
+//! The engine: the shared state of a running node, which all tasks and handlers hold.
 //!
 //! One value of this type lives as long as the daemon serves. It holds the parts together and
 //! decides nothing itself. Beside it are the small tables that several of its users share: locks in

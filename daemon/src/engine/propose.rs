@@ -1,4 +1,4 @@
-//! What this node itself has to say to its cluster goes into the log wherever the master is.
+//! Proposes this node's own entries through the master, wherever that is.
 
 use super::Engine;
 use crate::cluster::rpc;

@@ -1,4 +1,4 @@
-//! Which revision of the configuration is published on this node.
+//! The revision of the configuration that this node has published.
 
 use tokio::sync::watch;
 

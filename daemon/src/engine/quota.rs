@@ -1,4 +1,4 @@
-//! How much of something each user has used in the present hour. It is in the master's memory only.
+//! Hourly quotas per user. They are in the master's memory only.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

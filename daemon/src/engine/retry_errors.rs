@@ -1,4 +1,4 @@
-//! What this master owes and could not do: machines that are still held, feeds that nobody takes.
+//! The last errors of work that the master retries: returning held devices, and delivering feeds.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Subscriptions to events that clients poll: what each wants, and how far it was read.
+//! Event subscriptions for clients that poll, each with its filter and cursor.
 //!
 //! The events themselves are on the board; `methods/events.rs` brings both together.
 

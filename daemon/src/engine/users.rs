@@ -1,4 +1,4 @@
-//! The users as logins see them: State's users and password hashes.
+//! Gives the authenticator access to State's users and password hashes.
 
 use crate::auth::{Account, Users};
 use crate::cluster::Cluster;

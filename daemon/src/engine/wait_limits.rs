@@ -1,4 +1,4 @@
-//! How many calls wait for jobs: a bound per user and per node.
+//! Limits the calls that wait for jobs, per user and per node.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,5 @@
-//! What every verifier of node certificates has in common: the chain without its dates, TLS 1.3 and
-//! its signatures.
+//! The checks that all verifiers of node certificates share: the chain without its dates, and TLS
+//! 1.3 signatures.
 //!
 //! Who the certificate must be of is not decided here: `peer::verify` looks it up among the
 //! members, `join::dial` knows a fingerprint only.

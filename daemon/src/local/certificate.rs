@@ -1,4 +1,4 @@
-//! What a certificate says: names, times, key hash, and who its holder is in this cluster.
+//! Parses a certificate: its names, validity, key hash, and its holder in this cluster.
 //!
 //! This module owns reading and checking. It issues nothing (that is [`crate::local::ca`]), opens no
 //! file and reads no clock: the time is an argument. The listener asks it who a verified peer is,

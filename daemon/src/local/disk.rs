@@ -1,4 +1,4 @@
-//! The real disk behind the replica's seam: files below the data folder.
+//! Implements the replica's disk trait with files in the data directory.
 //!
 //! Files are 0600 and folders 0700. Only a write to a full disk is retried. Any other error is the
 //! caller's to stop for.

@@ -1,4 +1,5 @@
-//! The reserve: a file of nothing that holds room on the disk, `<data>/reserve`.
+//! `<data>/reserve`: a file that reserves disk space, so that a node with a full disk can still
+//! finish its jobs.
 //!
 //! This module makes the file and removes it; [`crate::local::disk_space`] says when. The room is asked
 //! of the file system, not written, so it costs no time and no wear; a copy of the file may have

@@ -1,4 +1,4 @@
-//! Room on the disk of the data folder.
+//! Tracks the free space of the data directory's disk.
 //!
 //! Three states. With enough room everything is taken, and a reserve is held. Below the settings'
 //! bound new modify and act jobs are refused with the reason; reads and finishing go on. When less

@@ -1,4 +1,4 @@
-//! What the daemon makes of its own process and demands of its data folder.
+//! Hardens the daemon's process, and checks and locks its data directory.
 //!
 //! Owns the umask, the core and dump limits, the lock that keeps a second daemon off a data
 //! folder, and the check of that folder's owner and mode. Called by `main` before anything is

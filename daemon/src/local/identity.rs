@@ -1,4 +1,4 @@
-//! `<data>/identity`: which node of which cluster this data folder is.
+//! `<data>/identity`: names the node and the cluster to which this data directory belongs.
 //!
 //! This module owns that one file. It is written once, by `init`, `join` or `restore`, and no more
 //! changed but by `recover`, which gives the same node another incarnation: a folder cannot become

@@ -1,4 +1,4 @@
-//! How the last run of this node ended: the file `last-run`.
+//! The file `last-run`, which records how the previous run of this node ended.
 //!
 //! A run notes at its start that it runs, and on which boot of the machine; and at its end why it
 //! ends. Every 5 s it touches the file. So the next one knows whether its predecessor was

@@ -1,4 +1,5 @@
-//! Which machine this node runs on, so that a job on a device can tell that the device is a member.
+//! Identifies the machine on which this node runs, so that a job can recognise a device as a
+//! member.
 
 use serde_json::{Value, json};
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! The node's own folder and machine: who it is, its keys, settings, clock and room on the disk.
+//! The node's own directory and machine: identity, keys, settings, clock and disk space.
 
 pub mod ca;
 pub mod cert_chain;

@@ -1,4 +1,4 @@
-//! What this node saw by itself and the cluster may not know yet: the file `notices`.
+//! The file `notices`: a durable spool of observations that the cluster may not have yet.
 //!
 //! A row is appended and synced at once, so that a killed node tells it after its next start. It
 //! stays until the State of this node has it. Rows have numbers, and the file has a name made at

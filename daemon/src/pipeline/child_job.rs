@@ -1,5 +1,4 @@
-//! A part of a job that is a job of its own: started once by its key, whichever master runs the
-//! job, and waited for.
+//! Runs a child job and waits for it. Its key makes it start once, even across a failover.
 //!
 //! It is admitted like any call of the same user, so whoever lost a right meanwhile is refused.
 //! Its id is recorded in the whole; until that is in the log, its request id finds it. `world` asks

@@ -1,5 +1,5 @@
-//! Surveys and acts on their way to a probe. Secrets are opened on the member that looks or acts,
-//! and that member's own settings decide which programs run.
+//! Routes surveys and actions to a node's probe. That node decrypts the secrets, and its own
+//! settings decide which programs run.
 
 use super::waits::wait_for_key;
 use crate::cluster::rpc;

@@ -1,4 +1,4 @@
-//! A job's errands at the image files of a member.
+//! Handles a job's requests to a node's image store.
 
 use crate::background::images::{self, with_image_store};
 use crate::cluster::rpc::{self, ANSWER_WAIT};

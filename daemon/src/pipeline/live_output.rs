@@ -1,5 +1,5 @@
-//! What commands print while they run, for who may see the job: from this node's journal or, over
-//! the peer channel, from the node that runs it.
+//! Reads the live output of running commands, from this node's journal or from the node that runs
+//! them.
 //!
 //! The shim has masked secrets before a byte reached the journal, as in the record. What is shown
 //! is the newest part and bounded: the record has both ends of it when the command has ended.

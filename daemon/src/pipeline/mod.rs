@@ -1,8 +1,5 @@
-//! The life of a job on the master: admission and proposal (`submit`), scheduling, running and the
-//! committed stamp (`conductor`), the outside that job functions ask for (`world`), commands
-//! (`command`) and parts that are jobs of their own (`part`), what commands print while they run
-//! (`live`), and on every node the commands it is to run (`agent`). `devices` brings surveys and
-//! acts to a probe.
+//! The job pipeline. `submit` admits a call, `scheduler` runs the job on the master, and `world`
+//! gives it commands, child jobs and devices. `agent` runs the commands on every node.
 
 pub mod agent;
 mod base_revision;

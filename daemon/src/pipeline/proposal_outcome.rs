@@ -1,4 +1,4 @@
-//! What the log said to a proposal, in the executor's words.
+//! Translates the result of a proposal into the executor's type.
 
 use crate::state::proposer::{ProposalResult, ProposeError};
 use tiebeam_executor::run::ProposalOutcome;

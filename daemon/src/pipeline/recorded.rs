@@ -1,4 +1,4 @@
-//! What a job's function puts into the log while it runs: values for every later run, intents.
+//! Proposes the entries of a running job: memoized values and intents.
 
 use super::proposal_outcome::proposal_outcome;
 use crate::engine::Engine;

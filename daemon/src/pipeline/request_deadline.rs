@@ -1,5 +1,4 @@
-//! The question that a member asks the master before it sends a request to a device: how much of
-//! the request's time is left.
+//! Asks the master how much time a device request has left, just before a node sends it.
 
 use crate::cluster::rpc;
 use crate::engine::Engine;

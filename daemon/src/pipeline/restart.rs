@@ -1,4 +1,4 @@
-//! `node_restart`'s question to a member: which run of the daemon this is, and perhaps to end it.
+//! The peer request of `node_restart`. It identifies the running daemon, and may stop it.
 
 use crate::cluster::rpc::{self, ANSWER_WAIT};
 use crate::engine::Engine;

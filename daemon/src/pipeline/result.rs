@@ -1,5 +1,5 @@
-//! What a caller gets to see of a job: the result object, with the secrets that are theirs, and
-//! nothing of jobs that are not theirs to see.
+//! Builds a caller's view of a job: the result object with the caller's own secrets. Other users'
+//! jobs stay hidden.
 
 use crate::engine::Engine;
 use crate::engine::records::Unreadable;

@@ -1,5 +1,5 @@
-//! The master's conductor: drives [`tiebeam_executor::scheduler`] and, for each job that it runs,
-//! [`tiebeam_executor::run`], with the node's clocks, tasks and log. It decides nothing itself.
+//! Drives [`tiebeam_executor::scheduler`] and [`tiebeam_executor::run`] with the node's clocks,
+//! tasks and log. It decides nothing itself.
 
 use super::execute;
 use crate::engine::Engine;

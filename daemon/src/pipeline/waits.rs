@@ -1,4 +1,4 @@
-//! What a job of this master, or a command of this node, waits for.
+//! Async waits of jobs and commands for changes of State.
 
 use crate::engine::Engine;
 use crate::local::keys::{ClusterKeys, KeyError};

@@ -1,4 +1,4 @@
-//! The outside as job functions see it: the daemon's side of [`tiebeam_jobs::World`].
+//! The daemon's implementation of [`tiebeam_jobs::World`] and its traits.
 
 use super::child_job;
 use super::command::{self, failed};

@@ -1,4 +1,4 @@
-//! Why a node does not run.
+//! The errors that keep a node from running.
 
 use crate::background::certificates::serving::CertificatesError;
 use crate::local::hardening::{self, HygieneError};

@@ -1,4 +1,4 @@
-//! What has to be said of a node that is made, the same words for `init`, `join` and `restore`.
+//! The arguments that `init`, `join` and `restore` share.
 //!
 //! Arguments only: what is made of them, and what of it is refused, is theirs.
 

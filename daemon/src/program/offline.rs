@@ -1,4 +1,4 @@
-//! The offline commands as a terminal has them: `check`, `recover`, `backup` and `restore`.
+//! The command line of `check`, `recover`, `backup` and `restore`, which need no daemon.
 //!
 //! It owns their arguments and their words, and nothing of what they do. `main` calls it.
 

@@ -1,5 +1,5 @@
-//! What a data folder holds of the replicated State, read without a daemon and without changing a
-//! byte: the snapshots, the log, and State at an index, replayed from both.
+//! Reads State from a data directory without a daemon, by replaying the log on a snapshot. It
+//! writes nothing.
 //!
 //! `tiebeamd check --digest`, `recover` and `backup` call it. It never guesses: what is damaged,
 //! not there, or not known to be committed is an error that says so. A running daemon may write to

@@ -1,4 +1,4 @@
-//! A running node: recovery, the threads, the tasks, the front, and the way down.
+//! Runs a node: recovery, threads, tasks, the front, and shutdown.
 //!
 //! Start: lock the folder, load keys and settings, load the newest snapshot, open the history and
 //! the log, start the threads, wait until what was committed is applied, then listen. Stop: close

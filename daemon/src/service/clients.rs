@@ -1,4 +1,4 @@
-//! The daemon's side of the front's seam: who is calling, who answers, what a method does.
+//! Implements the front's `Service` for clients: authentication, routing and methods.
 
 use crate::auth;
 use crate::cluster::voters;

@@ -1,4 +1,4 @@
-//! Calls that this node passes on to the master, and how they travel.
+//! Forwards calls from a follower to the master.
 //!
 //! What was not sent is sent again; what may have arrived is not, unless the call may be made
 //! twice.

@@ -1,4 +1,4 @@
-//! Who is answered what.
+//! Request handlers for clients, peers and joining nodes.
 //!
 //! `clients` is the daemon's side of the front's seam, `methods` the table of methods; `members`
 //! answers the other nodes, `forward` passes a call on to the master, `joining` lets a new node in,

@@ -1,5 +1,5 @@
-//! What a member answers without a master: what happened, from its own disk. People ask that most
-//! when there is none.
+//! Answers `what_happened` from this node's own disk while there is no master, which is when people
+//! ask it most.
 
 use super::methods::arguments::Arguments;
 use crate::engine::Engine;

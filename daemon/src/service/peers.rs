@@ -1,4 +1,4 @@
-//! What this node does for its peers: takes raft's messages and reports, and answers requests.
+//! Handles peers' raft messages, reports and requests.
 //!
 //! A peer is a member whose certificate was verified; it is trusted to state who called it and
 //! nothing more: what it proposes is only what a member has to say itself.

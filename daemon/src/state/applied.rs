@@ -1,5 +1,5 @@
-//! What the apply thread shows the rest of the daemon: the newest State, who waits for which job,
-//! and the events.
+//! Publishes the results of the apply thread to the rest of the daemon: the newest State, job
+//! completions and events.
 //!
 //! The apply thread is the only writer. Readers take a pointer to a State that never changes;
 //! waiting is by job, so that a thousand waiters cost nothing while other jobs end.

@@ -1,5 +1,5 @@
-//! Which applied entries stay in memory: enough that a member which is a little behind gets
-//! entries and no snapshot, and no more.
+//! Decides how many applied entries stay in memory, so that a slightly lagging member needs no
+//! snapshot.
 //!
 //! On disk the log goes back to the older of the last two snapshots, whatever is forgotten here.
 

@@ -1,4 +1,4 @@
-//! Why raft has stopped this node, in words, and what to do about it.
+//! Explains why raft has halted this node, and names the way out.
 
 use tiebeam_replica::node::Halt;
 

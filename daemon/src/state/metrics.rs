@@ -1,4 +1,4 @@
-//! What this node counts. The text of `/metrics` is made of it elsewhere.
+//! The counters of this node. The health loop renders them for `/metrics`.
 //!
 //! Labels are fixed words (outcomes): nothing that a client sends becomes one.
 

@@ -1,4 +1,4 @@
-//! State on this node: the threads around the replica, the way into the log and what they show.
+//! Runs the replicated state machine on this node: the threads for raft, the log and apply.
 //!
 //! `raft` owns the replica's node and does no I/O, `log_writer` owns the log, `apply` owns State,
 //! `snapshot` writes what apply hands it. Group commit comes from draining queues at each stage,

@@ -1,4 +1,4 @@
-//! How far running jobs say they are: best effort, never replicated, without a cursor.
+//! The progress of running jobs. It is best effort, and never replicated.
 //!
 //! Owns the last word of each job, for `job_info`, and the newest words of all jobs in the order
 //! in which they were said, for subscribers who are there. `pipeline/world` puts words in;

@@ -1,5 +1,5 @@
-//! Proposals on their way to the raft thread. Calls put them here from any thread; the raft thread
-//! takes all of them when a round is over, and is not woken before.
+//! The queue of proposals for the raft thread. That thread takes all of them after each round, and
+//! is not woken earlier.
 
 use crate::state::proposer::{PendingProposal, ProposeError};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! This node's part in the cluster, as the raft thread says it.
+//! This node's raft role and term, as the raft thread publishes them.
 
 use tiebeam_executor::Leadership;
 

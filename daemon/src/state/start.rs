@@ -1,4 +1,4 @@
-//! From what a data folder holds of the replicated log to running threads, and their end.
+//! Starts the raft, log and apply threads from a data directory, and stops them.
 
 use super::apply::Applier;
 use super::entry_cache::is_alone;

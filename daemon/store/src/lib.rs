@@ -1,5 +1,5 @@
-//! What a node keeps in files of its own, beside the replicated log: the history, job files,
-//! outputs of commands, and small files that must survive a power cut.
+//! A node's files beside the replicated log: the history, job files, outputs of commands, and small
+//! files that must survive a power cut.
 //!
 //! This crate writes, finds and verifies; it decides nothing. What is archived, given up or named
 //! is State's to say, and State is not known here.

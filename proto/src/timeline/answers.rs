@@ -1,4 +1,4 @@
-//! Answers: what was asked for, in the first lines.
+//! The summary sentences that come first in a timeline.
 
 use super::outages::{Outage, outages};
 use super::rows::{self, shown};

@@ -1,4 +1,4 @@
-//! What happened, in order: rows and answers from the records of the history.
+//! Builds a timeline from the records of the history: rows and summary sentences.
 //!
 //! The records come in the order of the chain. [`order`] puts them in the order in which things
 //! happened, `rows` says each in a line, [`outages`] joins what belongs to one failure of a node,

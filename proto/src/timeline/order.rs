@@ -1,4 +1,4 @@
-//! The order in which things happened, and what time it was.
+//! Orders records by when they happened, and corrects their times for clock steps.
 //!
 //! What went through the raft log stands in the log's order. What a node saw by itself stands where
 //! its clock says, but never before the last entry that it had applied by then, nor behind the one

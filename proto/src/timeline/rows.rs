@@ -1,4 +1,4 @@
-//! Rows: each thing that happened in a line. Alike ones that follow each other are one row.
+//! The rows of a timeline. Consecutive similar records are folded into one row.
 
 use super::changes::{difference, entry};
 use super::{Names, Placed, Seen, name_of};

@@ -1,4 +1,4 @@
-//! From a document to values.
+//! Parses an XML-RPC document into values.
 //!
 //! Owns the walk over the events of the XML parser: which element may stand where, what a scalar's
 //! text means, and the limit on nesting, which is checked before anything recurses. Refuses

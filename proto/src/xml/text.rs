@@ -1,4 +1,4 @@
-//! From bytes to characters, and which characters and scalars XML-RPC has.
+//! Decodes the bytes of a document, and validates XML-RPC's characters and scalars.
 //!
 //! Owns the encodings, the alphabet of XML 1.0 and the texts of scalars. Called by the reader and
 //! the writer of this folder only.

@@ -1,4 +1,4 @@
-//! From values to a document.
+//! Serializes values as an XML-RPC document.
 //!
 //! Owns the form of what we send: one line, every value typed, nothing that XML 1.0 does not have.
 //! Its recursion is as deep as the value, which the parsers of this crate bound.

@@ -1,5 +1,5 @@
-//! What a text that is no YAML likely suffers from. The parser names a rule; whoever pasted the
-//! text from a page or a chat needs the sign that gives the cause away.
+//! Guesses the cause of a YAML syntax error, such as a character pasted from a web page. The parser
+//! itself only names a rule.
 
 /// Why a comment of JSON with comments is refused.
 pub(super) const NO_COMMENT: &str =

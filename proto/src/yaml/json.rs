@@ -1,4 +1,4 @@
-//! JSON with places, and numbers as they were typed.
+//! Parses JSON with source positions, and keeps numbers as they were typed.
 //!
 //! `serde_json` finds the values; each is looked at as the text that it is, so that no digit is
 //! lost before it is looked at.

@@ -1,4 +1,4 @@
-//! What a word without quotes means: null, a boolean, a number, or the text that it is.
+//! Resolves an unquoted YAML scalar to null, a boolean, a number or a string.
 //!
 //! As Python's reader has it, with these differences: `12:30` and a MAC address stay texts, `0o17`
 //! is 15, and a date is a text.

@@ -1,4 +1,4 @@
-//! Nodes as the input of serde: an error of a type names the place of the value that it is about.
+//! Deserializes YAML nodes with serde, so that a type error names the value's line.
 
 use super::{Content, Name, Node, Place, YamlError};
 use serde::de::value::StrDeserializer;

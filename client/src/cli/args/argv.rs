@@ -1,4 +1,4 @@
-//! The argument list before clap sees it.
+//! Normalises the argument list before clap parses it.
 //!
 //! Three things clap cannot say: the program is `tiebeam exec` if it is called `confd_client`; a
 //! job may stand in a command's place (`tiebeam node_list`); and after `exec` and `start` options

@@ -1,4 +1,4 @@
-//! Values to the types that the job declares.
+//! Converts typed values to the types that the job declares for its parameters.
 //!
 //! People type `version: 8.10` for a text and `enabled: yes` for a boolean; YAML reads a number
 //! and a text. With the job's declaration at hand the value becomes what was meant. What fits no

@@ -1,4 +1,4 @@
-//! `{< file}` and `{< -}` within values: the content of a file or of standard input.
+//! Replaces `{< file}` and `{< -}` in a value with the content of a file or of standard input.
 //!
 //! A value that is nothing else becomes the content, byte for byte; content that is no UTF-8
 //! becomes `{base64: …}`, as parameters of type `bytes` take it. Within a longer text the content

@@ -1,4 +1,4 @@
-//! The options that every command has: where the cluster is, who asks, how output looks.
+//! The global options: the cluster's address, the login and the output format.
 
 use clap::{Args, FromArgMatches};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! A job's parameters as they are typed: inline YAML, `-a '<yaml mapping>'`, `-A '<json object>'`.
+//! Parses a job's parameters: inline YAML, `-a '<yaml mapping>'` or `-A '<json object>'`.
 //!
 //! `confd_client` lets people write `user_create username: alice userid: 1001`, which is no YAML
 //! (two pairs on one line). The rule here:

@@ -1,4 +1,4 @@
-//! `tiebeam cancel`: stop a job, and know whether it had an effect.
+//! `tiebeam cancel`: cancels a job, and reports whether it had an effect.
 
 use super::execute::Execute;
 use crate::Cancelled;

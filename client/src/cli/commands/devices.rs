@@ -1,4 +1,4 @@
-//! `tiebeam devices`: the table of devices, the worst first.
+//! `tiebeam devices`: prints the status table of devices, the worst first.
 
 use super::devices_import::Import;
 use super::execute::Execute;

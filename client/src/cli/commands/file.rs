@@ -1,4 +1,4 @@
-//! `tiebeam file`: a job's file, or all that one of its commands printed.
+//! `tiebeam file`: prints a job's file, or the full output of one of its commands.
 
 use super::execute::Execute;
 use crate::cli::output::exit::Exit;

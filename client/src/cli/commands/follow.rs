@@ -1,4 +1,4 @@
-//! `tiebeam follow`: look on while a job runs, or while anything happens.
+//! `tiebeam follow`: streams the progress of one job, or the events of the cluster.
 
 use super::execute::Execute;
 use super::job_result;

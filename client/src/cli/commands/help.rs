@@ -1,4 +1,4 @@
-//! `tiebeam help JOB`: the job's own help, from its declaration.
+//! `tiebeam help JOB`: prints a job's help from its declaration.
 
 use super::execute::Execute;
 use crate::cli::commands;

@@ -1,4 +1,4 @@
-//! `tiebeam history`: which jobs there were; `tiebeam history verify DIR`.
+//! `tiebeam history`: lists past jobs. `tiebeam history verify DIR` checks job files offline.
 
 use super::execute::Execute;
 use super::verify::Verify;

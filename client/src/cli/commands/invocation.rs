@@ -1,4 +1,4 @@
-//! Which job, with which parameters and options: what `exec` and `start` take.
+//! The arguments that `exec` and `start` share: the job, its parameters and its options.
 
 use crate::StartOptions;
 use crate::cli::args::coerce;

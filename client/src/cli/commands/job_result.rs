@@ -1,4 +1,4 @@
-//! How a job's result is printed: the output, and beside it what else there is to say.
+//! Prints a job's result: the output on standard output, and notes and warnings on standard error.
 //!
 //! Standard output gets `result_output` (or a dry run's plan) and nothing else, so that it can be
 //! read by programs; warnings, lagging nodes and a job's error go to standard error.

@@ -1,4 +1,4 @@
-//! `tiebeam jobs`: what the cluster can do.
+//! `tiebeam jobs`: lists the jobs that the cluster offers.
 
 use super::execute::Execute;
 use crate::JobDescription;

@@ -1,4 +1,4 @@
-//! `tiebeam login` and `logout`: a token instead of a password in every call.
+//! `tiebeam login` and `logout`: store and revoke a token, so that calls need no password.
 
 use super::execute::Execute;
 use crate::cli::args::options::Options;

@@ -1,4 +1,4 @@
-//! The one list of commands, and how one is chosen.
+//! The table of subcommands, and the dispatch to them. Each subcommand has a file in this folder.
 
 pub mod cancel;
 pub mod completion;

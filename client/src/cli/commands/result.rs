@@ -1,4 +1,4 @@
-//! `tiebeam result`: what a job returned.
+//! `tiebeam result`: prints a job's result.
 
 use super::execute::Execute;
 use super::job_result;

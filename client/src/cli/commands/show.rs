@@ -1,4 +1,4 @@
-//! `tiebeam show`: a job's record for reading.
+//! `tiebeam show`: prints a job's record for people.
 
 use super::execute::Execute;
 use crate::cli::output::diff;

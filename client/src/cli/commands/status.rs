@@ -1,4 +1,4 @@
-//! `tiebeam status`: is the cluster well?
+//! `tiebeam status`: prints the cluster's nodes and problems.
 
 use super::execute::Execute;
 use crate::StartOptions;

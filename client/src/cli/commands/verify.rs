@@ -1,4 +1,4 @@
-//! `tiebeam verify`: is this history what the cluster wrote?
+//! `tiebeam verify`: checks the history against its hash chains.
 
 use super::execute::Execute;
 use crate::cli::output::exit::Exit;

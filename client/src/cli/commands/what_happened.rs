@@ -1,4 +1,4 @@
-//! `tiebeam what-happened`: the answer first, then everything in order.
+//! `tiebeam what-happened`: prints a summary of a period, and then its timeline.
 
 use super::execute::Execute;
 use super::job_result;

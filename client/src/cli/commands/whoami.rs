@@ -1,4 +1,4 @@
-//! `tiebeam whoami`: as whom the cluster takes this caller.
+//! `tiebeam whoami`: prints the user as whom the cluster authenticates the caller.
 
 use super::execute::Execute;
 use crate::cli::output::exit::Exit;

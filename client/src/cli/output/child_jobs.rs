@@ -1,4 +1,4 @@
-//! The parts of a job, below their whole.
+//! Prints child jobs as a tree below their parent job.
 
 use super::screen::{Screen, tone_of};
 use crate::blocking::Client;

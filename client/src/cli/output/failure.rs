@@ -1,4 +1,4 @@
-//! Why a command ended without doing what it was asked, and how that is printed.
+//! The error type of the command line, with its message, hint and exit status.
 //!
 //! The one place where the chain of sources is printed.
 

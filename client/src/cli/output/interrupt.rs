@@ -1,4 +1,4 @@
-//! Ctrl-C while a job runs: the job is the cluster's and goes on, and its user is told its id.
+//! Handles Ctrl-C while a job runs. The job continues in the cluster, so the handler prints its id.
 //!
 //! One thread waits for the signal. In a pipe it matters as much as at a terminal: a script that is
 //! stopped leaves a job behind that somebody has to find.

@@ -1,4 +1,4 @@
-//! What `job_info` says, reduced to what a person wants to know.
+//! Reduces the response of `job_info` to the status that a person needs.
 //!
 //! Pure. [`state`] is the job now, [`new_facts`] what was added since the last look: stages
 //! reached, commands begun and ended; [`new_output`] what the commands that run have printed.

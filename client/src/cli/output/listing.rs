@@ -1,4 +1,4 @@
-//! Outputs that are lists of like things: as a table, as CSV, or their names alone.
+//! Prints an output that is a list of records as a table, as CSV, or as names only.
 
 use super::screen::{Screen, tone_of};
 use serde_json::{Map, Value, json};

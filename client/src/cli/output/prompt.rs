@@ -1,4 +1,4 @@
-//! Questions to a person at the terminal.
+//! Interactive prompts at the terminal.
 
 use super::failure::Failure;
 use crate::Secret;

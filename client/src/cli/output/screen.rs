@@ -1,4 +1,4 @@
-//! What output looks like: terminal or pipe, colours, width, JSON.
+//! The output device: terminal or pipe, colours, width, JSON. All output passes through it.
 //!
 //! Owns the rules that hold for every command: text of the network never controls the terminal,
 //! colours appear on a terminal only (and not with `NO_COLOR`), a table is aligned on a terminal

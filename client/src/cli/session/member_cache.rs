@@ -1,4 +1,5 @@
-//! The cluster's members, remembered from one run of the program to the next.
+//! Caches the cluster's addresses between runs, so that a call works while the configured node is
+//! down.
 //!
 //! `TIEBEAM_URL` may name one member, and that one may be down. So each run keeps the addresses of
 //! all members in the user's cache folder, by the CA and the first address; no login is among them.

@@ -1,4 +1,4 @@
-//! What a running command has at hand: the options, the screen, and a client once it is needed.
+//! The context of a running command: options, screen, and a client that connects on first use.
 
 pub mod member_cache;
 pub mod target;

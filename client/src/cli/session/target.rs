@@ -1,4 +1,5 @@
-//! Which cluster, and who asks: flags, then `TIEBEAM_*`, then the client file, then the socket.
+//! Finds the cluster and the login: by flags, then `TIEBEAM_*`, then the client file, then the
+//! socket.
 //!
 //! Owns the order and the client file's form. Resolving is pure; what it looks at is handed in as
 //! [`Environment`]. The login that the file names is for the file's addresses and CA: it is not

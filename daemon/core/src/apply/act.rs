@@ -1,4 +1,5 @@
-//! Acts on devices: the use of a permit, expiry, a lock taken on the way, the last acts.
+//! Applies the entries of actions on devices: permit uses, expiry, locks taken later, and each
+//! device's last actions.
 
 use super::ApplyContext;
 use crate::act::{ADVICE_KEY, EXPIRED, KEPT_MAX, PastAct};

@@ -1,4 +1,4 @@
-//! Facts about access, ended tokens, better hashes.
+//! Applies audit records, logouts and upgraded password hashes.
 
 use super::ApplyContext;
 use crate::effect::ApplyResult;

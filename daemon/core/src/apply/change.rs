@@ -1,4 +1,5 @@
-//! Applying what a plan decided: its reads are compared, its writes make the next revision.
+//! Applies a job's plan. Its reads are checked for staleness, and its writes become the next
+//! revision.
 
 use crate::account::AccountChanges;
 use crate::diff;

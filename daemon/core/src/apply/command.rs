@@ -1,4 +1,5 @@
-//! Commands of running jobs: intent before, result after; late evidence; recorded inputs.
+//! Applies the entries of a running job's commands: intents, results, late results and recorded
+//! values.
 
 use super::ApplyContext;
 use super::finish::nodes_of;

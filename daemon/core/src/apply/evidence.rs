@@ -1,5 +1,5 @@
-//! What the history gets from [`level::RECORDED`] on: the second chain, events as records, the
-//! entries and the right of each job.
+//! Adds evidence to records from [`level::RECORDED`] on: the second hash chain, events, and each
+//! job's log indexes and access rule.
 
 use super::ApplyContext;
 use crate::effect::{Effect, EventBody};

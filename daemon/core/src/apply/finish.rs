@@ -1,4 +1,4 @@
-//! The end of jobs: finish on the long path, the committed stamp for everyone.
+//! Applies the last two stages of a job: finished and committed.
 
 use super::ApplyContext;
 use crate::effect::ApplyResult;

@@ -1,5 +1,5 @@
-//! A new incarnation of a cluster: what `tiebeamd recover` makes of the State of the last voter,
-//! and `tiebeamd restore` of the State in a backup.
+//! Starts a new incarnation of a cluster, from the State of the last voter (`tiebeamd recover`) or
+//! of a backup (`tiebeamd restore`).
 //!
 //! It is a step like an entry, taken once and outside of any log: the caller puts the State that
 //! comes out into the first snapshot of a new log. Ids and revisions go on at the next multiple of

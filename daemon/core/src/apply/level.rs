@@ -1,4 +1,4 @@
-//! What the whole cluster goes over to: a feature level, a new cluster key.
+//! Applies cluster-wide switches: a higher feature level, or a new cluster key.
 //!
 //! Both are announced by the master and decided here: an announcement that does not fit State any
 //! more changes nothing.

@@ -1,4 +1,5 @@
-//! Changes of membership: raft's entry and the proposal in its context, together or not at all.
+//! Applies a membership change. Raft's conf change and the proposal in its context take effect
+//! together or not at all.
 
 use super::ApplyContext;
 use crate::effect::{ApplyResult, Effect, EventBody};

@@ -1,4 +1,4 @@
-//! What nodes tell of themselves becomes events, once for each change of it.
+//! Turns a node's status notices into events, one for each change.
 
 use super::ApplyContext;
 use crate::effect::{ApplyResult, EventBody};

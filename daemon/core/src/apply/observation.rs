@@ -1,4 +1,4 @@
-//! What nodes saw by themselves becomes records, each row once.
+//! Turns the observations that nodes report into records, and drops duplicates.
 
 use super::ApplyContext;
 use crate::effect::ApplyResult;

@@ -1,4 +1,4 @@
-//! The long path's beginning: submit, schedule, cancel.
+//! Applies the entries that submit, schedule and cancel a queued job.
 
 use super::ApplyContext;
 use crate::deferred::Enqueue;

@@ -1,4 +1,4 @@
-//! How long records of reads are kept: by age and by number, whichever ends first.
+//! Limits the records of read jobs by age and by number.
 //!
 //! Whoever proposes the pruning must know which index was the newest some days, or some number of
 //! reads, ago. State knows: it marks a moment once an hour and after every sixteenth of the number

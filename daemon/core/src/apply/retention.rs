@@ -1,5 +1,5 @@
-//! What of the history is kept, and what is put into it so that old revisions can be read: the
-//! floor of the chain, and a full tree every [`TREE_EVERY`] revisions.
+//! Truncates the history. A full tree goes into it every [`TREE_EVERY`] revisions, so that old
+//! revisions stay readable.
 //!
 //! A full tree is a record of its own. It is archived right behind the record of the job that made
 //! the revision, so whoever finds that record finds the tree at the next index, without an index of

@@ -1,4 +1,4 @@
-//! A job that is done in one entry: done, queued, declined or stale.
+//! Applies a job that needs only one log entry. The outcome is done, queued, declined or stale.
 
 use super::ApplyContext;
 use super::change::PendingWrites;

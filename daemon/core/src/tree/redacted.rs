@@ -1,4 +1,4 @@
-//! Writing a configuration as users see it.
+//! Serializes a configuration for users, with each secret replaced by its digest.
 
 use super::{Node, sealed_digest};
 use serde::{Serialize, Serializer};

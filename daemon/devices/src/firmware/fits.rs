@@ -1,4 +1,4 @@
-//! An image's field `fits`: for which items of which machines the image is.
+//! An image's field `fits`, which selects the machines and components for it.
 
 use super::image::is_matched;
 use super::inventory::Item;

@@ -1,5 +1,5 @@
-//! What jobs ask of a member's store of image files. These types travel between members of two
-//! versions, so fields are only added, each with a default.
+//! Requests to a node's image store. They travel between two versions, so fields are only added,
+//! each with a default.
 
 use super::image::ImageFile;
 use super::inventory::Item;

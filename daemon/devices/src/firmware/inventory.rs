@@ -1,4 +1,4 @@
-//! What a BMC says of firmware: its items and its tasks. Jobs record these, so they are a format.
+//! A BMC's firmware inventory and tasks. Jobs record these types, so they are a stored format.
 
 use super::image::{Component, is_matched};
 use super::makers::Profile;

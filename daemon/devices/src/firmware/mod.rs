@@ -1,5 +1,5 @@
-//! Firmware: what a BMC lists in its [`inventory`], which [`image`] is the [`selection`] for each
-//! item, and what the looks during an update [`mean`](write_outcome).
+//! Pure rules for firmware: a BMC's [`inventory`], an [`image`], the [`selection`] of one for each
+//! component, and the [`write_outcome`] of an update.
 //!
 //! A [`metadata`] tells of an image in a package, and a [`version`] gives images their order.
 //! The files lie in the [`image_requests`] of members.

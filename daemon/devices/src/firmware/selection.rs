@@ -1,4 +1,4 @@
-//! Which image an item gets, and which rule is in the way.
+//! Selects the image for a component, or names the rule that prevents an update.
 
 use super::fits::Mismatch;
 use super::image::{DEFAULT_TAG, Image, Images};

@@ -1,4 +1,4 @@
-//! The order in a version's text. Few makers write semantic versions, and most write some number.
+//! Orders firmware version strings. Few makers use semantic versions, but most include numbers.
 
 /// A dotted number and its build.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

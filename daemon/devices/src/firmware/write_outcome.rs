@@ -1,4 +1,5 @@
-//! What follows from the looks during an update. Waits are counted in looks, of 30 s by default.
+//! Decides the outcome of a firmware write from polls of the BMC. Waits are counted in polls, of 30
+//! s by default.
 
 use super::image::Image;
 use super::image_requests::TransferState;

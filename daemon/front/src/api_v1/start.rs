@@ -1,4 +1,4 @@
-//! The POSTs: each starts one job, and answers with the place to follow that job.
+//! The POST routes. Each starts one job, and responds with that job's URL.
 
 use super::routes::{Format, Query};
 use super::{PREFIX, Refusal, exec};

@@ -1,4 +1,4 @@
-//! The console's files, as they stand in the folder `console` of this crate.
+//! The console's static files, embedded from the folder `console` of this crate.
 
 use crate::response::{self, HttpResponse};
 use http::StatusCode;

@@ -1,4 +1,4 @@
-//! `/console/`: the pages for browsers, their login, and their way to the API.
+//! `/console/`: serves the browser pages, their login and their API calls.
 //!
 //! Anybody may have the `files`. Everything else needs the `session`, or a code of `console_code`.
 

@@ -1,4 +1,4 @@
-//! `cert_update`: puts another certificate in place for clients.
+//! `cert_update`: replaces the certificate that clients see.
 
 use crate::error::invalid;
 use crate::select;

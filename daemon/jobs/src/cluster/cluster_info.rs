@@ -1,4 +1,4 @@
-//! `cluster_info`: the cluster in one answer.
+//! `cluster_info`: summarises the cluster.
 
 use super::quorum;
 use crate::{Job, JobError, Run};

@@ -1,4 +1,4 @@
-//! `master_change`: hands the master's place to another node.
+//! `master_change`: transfers leadership to another node.
 
 use crate::cluster::quorum;
 use crate::select;

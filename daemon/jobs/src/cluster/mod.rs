@@ -1,4 +1,4 @@
-//! Jobs about the cluster and its members. `seats` says who may leave the raft group.
+//! Jobs about the cluster and its members. `quorum` decides which nodes may leave the raft group.
 
 pub mod cluster_info;
 #[cfg(feature = "next-level")]

@@ -1,4 +1,4 @@
-//! `node_info`: everything known of a node.
+//! `node_info`: returns the details of a node.
 
 use super::node_state::state_of;
 use crate::select;

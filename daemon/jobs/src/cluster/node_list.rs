@@ -1,4 +1,4 @@
-//! `node_list`: the members and what is written of them in the configuration.
+//! `node_list`: lists the nodes with their configuration.
 
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value};

@@ -1,4 +1,4 @@
-//! `node_remove`: takes nodes out of the cluster.
+//! `node_remove`: removes nodes from the cluster.
 //!
 //! One change of the raft group is one job: a revision has one job that explains it. So one node is
 //! removed by this job itself, several by parts of it, each a job of its own with its own lock,

@@ -1,4 +1,4 @@
-//! `node_state`: tells which nodes are online.
+//! `node_state`: reports which nodes are online.
 
 use crate::select;
 use crate::{Job, JobError, Run};

@@ -1,4 +1,4 @@
-//! `node_suspend`: keeps commands away from nodes.
+//! `node_suspend`: stops commands from running on nodes.
 
 use crate::cluster::quorum;
 use crate::select;

@@ -1,4 +1,4 @@
-//! `node_token`: makes a token with which one node may join.
+//! `node_token`: creates a token with which one node may join.
 
 use crate::cluster::quorum;
 use crate::error::within;

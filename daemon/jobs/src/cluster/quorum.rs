@@ -1,4 +1,4 @@
-//! Who sits in the raft group, and which change of it the others survive.
+//! Checks that a membership change leaves a majority of voters online.
 //!
 //! The rules that the jobs on members share: one node at a time, at most so many of each kind,
 //! never without a majority that answers. What can be done at all is decided in apply; what is wise

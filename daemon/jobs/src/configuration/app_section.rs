@@ -1,4 +1,5 @@
-//! Writing into the section `app`: which paths a job may change, and how secrets get there.
+//! Writes below `app` for the `config_*` jobs. It checks the path, and encrypts the values that a
+//! schema marks as secret.
 //!
 //! The jobs config_set, config_merge, config_delete and config_rollback share it. A value goes
 //! into the draft in two steps, first without what a schema marks as secret, then each secret

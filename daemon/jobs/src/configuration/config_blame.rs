@@ -1,4 +1,4 @@
-//! `config_blame`: which job wrote each value.
+//! `config_blame`: names the job that wrote each value.
 
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};

@@ -1,4 +1,4 @@
-//! `config_delete`: takes a path out of the users' own section of the configuration.
+//! `config_delete`: deletes a path below `app`.
 
 use crate::configuration::app_section::{expect_revision, only_app, write_lock};
 use crate::{Job, JobError, Run};

@@ -1,4 +1,4 @@
-//! `config_diff`: what changed between two revisions.
+//! `config_diff`: returns the difference between two revisions.
 
 use super::config_get::tree_at;
 use crate::configuration::app_section::commitment;

@@ -1,4 +1,4 @@
-//! `config_log`: who changed the configuration, when and why.
+//! `config_log`: lists revisions with author, time and reason.
 
 use crate::error::{invalid, within};
 use crate::reader::{ChangeQuery, Coverage, HistoryReader};

@@ -1,4 +1,4 @@
-//! `config_merge`: merges a patch into the users' own section of the configuration.
+//! `config_merge`: merges a patch below `app`.
 
 use crate::configuration::app_section::{
     child, commitment, conceal_value, expect_revision, only_app, put, refuse_reserved, write_lock,

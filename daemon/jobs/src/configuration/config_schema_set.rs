@@ -1,4 +1,4 @@
-//! `config_schema_set`: says what a part of the users' own section may look like.
+//! `config_schema_set`: sets the JSON Schema of a path below `app`.
 
 use crate::configuration::app_section::{child, only_app};
 use crate::error::invalid;

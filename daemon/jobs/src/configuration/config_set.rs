@@ -1,4 +1,4 @@
-//! `config_set`: puts a value into the users' own section of the configuration.
+//! `config_set`: sets a value below `app`.
 
 use crate::configuration::app_section::{
     conceal_value, expect_revision, only_app, put, refuse_reserved, write_lock,

@@ -1,4 +1,4 @@
-//! `config_undo`: takes one change back, and leaves those that came after it.
+//! `config_undo`: reverts one revision, and keeps the later ones.
 
 use super::config_get::values_at;
 use super::rollback::{self, denied};

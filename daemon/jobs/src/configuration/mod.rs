@@ -1,5 +1,5 @@
-//! Jobs about the configuration. `app_section` writes below `app`; `restore` and `rollback` say
-//! what may come back, and how.
+//! Jobs about the configuration. `app_section` writes below `app`. `rollback_rules` decides what a
+//! rollback restores, and `rollback` writes it.
 
 mod app_section;
 pub mod config_blame;

@@ -1,4 +1,4 @@
-//! Writing what `config_rollback` and `config_undo` bring back, section by section.
+//! Writes the values that `config_rollback` and `config_undo` restore, section by section.
 //!
 //! What may come back is decided in [`crate::configuration::rollback_rules`]; here it goes into the draft,
 //! as one value per part, and only where it differs from what is there.

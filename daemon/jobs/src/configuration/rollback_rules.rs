@@ -1,4 +1,5 @@
-//! What an old revision may bring back, for `config_rollback`.
+//! Decides which values of an old revision a rollback may restore. Secrets and revoked logins are
+//! not restored.
 //!
 //! Pure functions from the value then and the value now to the value that is to be. Nothing here
 //! writes; every part that stays as it is goes into `left_out`, for the job's warnings. A value

@@ -1,4 +1,4 @@
-//! The last act and the advice in the rows of `device_status`.
+//! Adds the last action and the advice to the rows of `device_status`.
 
 use super::act::params::ActParams;
 use super::act::too_often;

@@ -1,4 +1,4 @@
-//! `credential_remove`: forgets a login.
+//! `credential_remove`: deletes a credential.
 
 use super::edit::{self, Edited};
 use super::params;

@@ -1,4 +1,4 @@
-//! `credential_set`: stores a login for BMCs, ssh or programs.
+//! `credential_set`: stores a credential for BMCs, ssh or programs.
 
 use super::edit::{self, Edited};
 use super::params;

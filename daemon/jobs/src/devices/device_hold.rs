@@ -1,4 +1,4 @@
-//! `device_hold`: keeps the acts of all other users away from devices.
+//! `device_hold`: blocks other users' actions on devices.
 
 use super::params::{self, DEVICES};
 use super::summary::ResultSummary;

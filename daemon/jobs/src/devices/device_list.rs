@@ -1,4 +1,4 @@
-//! `device_list`: what the registry says, without a look at any machine.
+//! `device_list`: lists registered devices, without contacting them.
 
 use super::params::{self, DEVICES_OR_ALL};
 use super::rights::{self, LOOKERS};

@@ -1,4 +1,4 @@
-//! `device_reboot`: restarts devices, as gently as works.
+//! `device_reboot`: restarts devices, escalating from the gentlest method.
 
 use super::act;
 use super::act::params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};

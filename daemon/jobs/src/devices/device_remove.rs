@@ -1,4 +1,4 @@
-//! `device_remove`: forgets devices.
+//! `device_remove`: unregisters devices.
 
 use super::edit::{self, Edited};
 use super::params::{self, DEVICES};

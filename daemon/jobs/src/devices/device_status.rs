@@ -1,4 +1,4 @@
-//! `device_status`: looks at devices and returns one table.
+//! `device_status`: probes devices and returns one table.
 
 use super::advice::{self, Adviser};
 use super::params::{self, DEVICES_OR_ALL};

@@ -1,6 +1,6 @@
-//! The jobs of the group `devices`. Those that change the registry share `edit`; those that look at
-//! machines share `survey`; `tally` is how both kinds answer. Those that change machines share
-//! `act`, and `rights` says who may without being an administrator.
+//! The jobs of the group `devices`. Jobs that change the registry share `edit`, jobs that probe
+//! machines share `survey`, and jobs that change machines share `act`. `summary` formats results,
+//! and `rights` checks permits.
 
 pub(crate) mod act;
 mod advice;

@@ -1,4 +1,4 @@
-//! `permit_issue`: lets a user or a group do some acts on some devices.
+//! `permit_issue`: allows a user or a group some actions on some devices.
 
 use super::act::params::Verb;
 use super::params::{self, DEVICES};

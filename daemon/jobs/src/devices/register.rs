@@ -1,4 +1,4 @@
-//! Making devices of the systems that a discovery has found.
+//! Registers the systems that `device_discover` found as devices.
 
 use crate::{JobError, Run};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Which devices a caller sees, and which permits cover a call.
+//! Decides which devices a caller may see, and which permits cover a call.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};

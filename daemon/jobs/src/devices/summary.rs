@@ -1,4 +1,4 @@
-//! An answer about many devices that fits a screen: a host list for each result.
+//! Summarises results for many devices as one host list for each result.
 
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;

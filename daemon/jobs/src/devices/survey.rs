@@ -1,4 +1,4 @@
-//! Sending surveys to the members that reach the devices.
+//! Probes devices through the nodes that can reach them.
 
 use crate::{Run, select};
 use futures_util::future::{join, join_all};

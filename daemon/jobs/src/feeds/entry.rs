@@ -1,4 +1,4 @@
-//! A feed's entry in the configuration, and what the jobs on feeds share.
+//! A feed's entry in the configuration, and the declarations that the jobs on feeds share.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! `feed_list`: the feeds, and how far each is.
+//! `feed_list`: lists the feeds with their cursors.
 
 use super::entry::{self, feeds};
 use crate::{Job, JobError, Run};

@@ -1,4 +1,4 @@
-//! `feed_remove`: ends a feed.
+//! `feed_remove`: deletes a feed.
 
 use super::entry;
 use crate::Job;

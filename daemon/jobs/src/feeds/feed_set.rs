@@ -1,4 +1,4 @@
-//! `feed_set`: makes a feed, or changes its fields.
+//! `feed_set`: creates a feed, or changes its fields.
 
 use super::entry::{self, FeedFilter, FeedFormat, feeds};
 use crate::{Job, JobError, Run};

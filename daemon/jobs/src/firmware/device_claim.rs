@@ -1,4 +1,4 @@
-//! `device_claim`: the short part that writes a job's hold. The job is in no list.
+//! `device_claim`: an internal child job that writes a job's hold. `job_list` omits it.
 
 use super::options::{self, DEVICE};
 use super::preconditions;

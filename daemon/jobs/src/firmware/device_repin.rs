@@ -1,4 +1,4 @@
-//! `device_repin`: the short part that pins a BMC's new key. The job is in no list.
+//! `device_repin`: an internal child job that pins a BMC's new key. `job_list` omits it.
 
 use super::options::{self, DEVICE};
 use crate::devices::params;

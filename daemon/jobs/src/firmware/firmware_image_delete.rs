@@ -1,4 +1,4 @@
-//! `firmware_image_delete`: forgets an image.
+//! `firmware_image_delete`: deletes an image.
 
 use super::{options, references};
 use crate::devices::params;

@@ -1,4 +1,4 @@
-//! `firmware_image_load`: brings images in.
+//! `firmware_image_load`: imports images.
 //!
 //! The job holds no lock while it reads. If other images have come meanwhile, the function runs
 //! again from what it has recorded, so two loads of one package make one image.

@@ -1,4 +1,4 @@
-//! `firmware_image_set`: changes what is known of an image.
+//! `firmware_image_set`: changes an image's metadata.
 
 use super::{options, references};
 use crate::devices::params;

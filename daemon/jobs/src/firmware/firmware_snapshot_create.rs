@@ -1,4 +1,4 @@
-//! `firmware_snapshot_create`: notes the versions that run.
+//! `firmware_snapshot_create`: records the installed versions.
 
 use super::{inventory, options, plan_rows, references};
 use crate::devices::params::{self, DEVICES};

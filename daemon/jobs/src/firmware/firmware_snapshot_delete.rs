@@ -1,4 +1,4 @@
-//! `firmware_snapshot_delete`: forgets a snapshot.
+//! `firmware_snapshot_delete`: deletes a firmware snapshot.
 
 use super::{firmware_snapshot_create, options, references};
 use crate::devices::params;

@@ -1,4 +1,4 @@
-//! `firmware_status`: what runs, and what is old.
+//! `firmware_status`: lists installed versions, and marks outdated ones.
 
 use super::inventory;
 use super::options::{self, TAG, TARGETS};

@@ -1,4 +1,4 @@
-//! `firmware_update`: plans an update of many machines, or does such a plan.
+//! `firmware_update`: plans an update of many machines, or applies such a plan.
 
 use super::options::{self, CALL, TAG, TARGETS, WEEK_S};
 use super::references::{self, PLAN_KEY};

@@ -1,4 +1,4 @@
-//! Which members have an image's file, and which of them serve BMCs.
+//! Finds the nodes that store an image's file, and those among them that serve BMCs.
 
 use crate::{JobError, Run};
 use futures_util::future::join_all;

@@ -1,4 +1,4 @@
-//! Looks at firmware: of one machine during its update, and of a fleet for a table.
+//! Reads firmware inventories: of one machine during its update, and of a fleet for a table.
 
 use crate::devices::act::device_handle::DeviceHandle;
 use crate::devices::{params, survey};

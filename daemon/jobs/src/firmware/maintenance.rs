@@ -1,5 +1,5 @@
-//! Taking a machine out of service. The hold with its list comes first, and the requests after it,
-//! so no crash leaves something done that nobody would undo.
+//! Takes a machine out of service. The hold with its undo list is written before any request, so a
+//! crash leaves nothing that is not undone.
 
 use super::options::CALL;
 use super::plan_rows::PlanRow;

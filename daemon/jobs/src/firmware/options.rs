@@ -1,4 +1,5 @@
-//! The parameters that an update hands down to its parts, and what the declarations share.
+//! The parameters that an update passes to its child jobs, and the declarations that firmware jobs
+//! share.
 
 use crate::devices::act::params::{ActParams, Verb};
 use crate::devices::params;

@@ -1,4 +1,4 @@
-//! A plan: one row for each target of each device, by one look.
+//! Builds an update plan from one poll, with a row for each target of each device.
 
 use super::inventory::{self, FirmwareStatus};
 use super::options::{self, WEEK_S};

@@ -1,4 +1,4 @@
-//! What declines a whole machine, alike in the plan and before each image.
+//! The rules that decline a whole machine. They run in the plan and again before each image.
 
 use super::inventory::FirmwareStatus;
 use crate::devices::act::device_handle::DeviceHandle;

@@ -1,4 +1,4 @@
-//! Images, snapshots and plans that are stored, and who needs them.
+//! Looks up stored images, snapshots and plans, and finds the users of an image.
 
 use crate::devices::params;
 use crate::firmware::row_result::RowResult;

@@ -1,4 +1,4 @@
-//! Doing a plan: a part for each machine, in a moving window, and the members last.
+//! Applies a plan: one child job for each machine, in a sliding window, with cluster members last.
 
 use super::blades;
 use super::options::{self, CALL, WEEK_S};

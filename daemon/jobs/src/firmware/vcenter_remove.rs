@@ -1,4 +1,4 @@
-//! `vcenter_remove`: forgets a vCenter.
+//! `vcenter_remove`: unregisters a vCenter.
 
 use super::options;
 use crate::devices::edit::{self, Edited};

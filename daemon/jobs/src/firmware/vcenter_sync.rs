@@ -1,4 +1,4 @@
-//! `vcenter_sync`: finds out which host of a vCenter is which device.
+//! `vcenter_sync`: matches a vCenter's hosts to devices.
 //!
 //! As `device_trust`, the job holds no lock, and runs again if an entry that it writes has changed.
 

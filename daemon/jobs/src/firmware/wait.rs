@@ -1,4 +1,4 @@
-//! A wait for a machine, counted in that machine's looks.
+//! Timeouts that are counted in a machine's poll intervals.
 
 use crate::JobError;
 use crate::devices::act::device_handle::DeviceHandle;

@@ -1,4 +1,4 @@
-//! `what_happened` about a job: how it ended, and what differs since the same call last worked.
+//! `what_happened` about a job: its outcome, and the changes since the same call last succeeded.
 
 use super::of_node::departure_before;
 use super::period::{Listing, Period};

@@ -1,4 +1,4 @@
-//! `what_happened` about a path: who gave it its value, and who the one before.
+//! `what_happened` about a path: the authors of its value and of the previous one.
 
 use super::question::{Question, WhatHappened};
 use super::reader::{ChangeQuery, Coverage, FoundRecord, RecordQuery};

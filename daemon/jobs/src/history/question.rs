@@ -1,4 +1,4 @@
-//! What all answers of `what_happened` share: the caller, the period, and the way to the records.
+//! The context of a `what_happened` call: the caller, the period, and access to the records.
 
 use super::reader::{Coverage, HistoryReader, RecordQuery};
 use crate::{JobError, Run};

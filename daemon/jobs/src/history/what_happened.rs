@@ -1,4 +1,4 @@
-//! `what_happened`: the answer first, and below it everything in the order in which it happened.
+//! `what_happened`: returns a summary of a period, and its timeline.
 
 use super::about::About;
 use super::period::{Listing, Period};

@@ -1,4 +1,4 @@
-//! `clock_accept`: takes the master's wall clock as right, although it is suspect.
+//! `clock_accept`: accepts the master's wall clock although it is suspect.
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! `job_retention`: says how much of the history is kept.
+//! `job_retention`: sets the size of the history.
 
 use crate::error::invalid;
 use crate::{Job, JobError, Run};

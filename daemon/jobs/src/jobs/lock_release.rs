@@ -1,4 +1,4 @@
-//! `lock_release`: lets go of locks that a job left in doubt.
+//! `lock_release`: releases locks that a job left in doubt.
 
 use crate::error::invalid;
 use crate::{Job, JobError, Run};

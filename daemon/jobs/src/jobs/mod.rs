@@ -1,4 +1,4 @@
-//! Jobs about jobs: their locks, how long they are kept, the clocks that they go by.
+//! Jobs about the job system: locks, retention and the clock.
 
 pub mod clock_accept;
 pub mod job_retention;

@@ -1,4 +1,4 @@
-//! `debug_collect`: gathers one archive for whoever looks for a fault.
+//! `debug_collect`: collects a support archive.
 
 use crate::error::{invalid, within};
 use crate::nodes::journalctl;

@@ -1,4 +1,4 @@
-//! `journalctl`'s arguments, from what callers of `log_collect` say, and the lines that it prints.
+//! Builds the arguments of `journalctl` for `log_collect`, and parses its output.
 //!
 //! Times, lengths of time and severities are read and written anew, so that nothing of a caller's
 //! own text reaches the command, save names that were checked. It is asked for the newest line

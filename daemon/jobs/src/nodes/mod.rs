@@ -1,5 +1,5 @@
-//! Jobs that run something on nodes. `systemctl` and `journal` are what those of services and logs
-//! share.
+//! Jobs that run commands on nodes. The jobs on services share `systemctl`, and `log_collect` uses
+//! `journalctl`.
 
 pub mod command_run;
 pub mod debug_collect;

@@ -1,4 +1,4 @@
-//! `service_state`: tells how a service is on nodes.
+//! `service_state`: reports the state of a service on nodes.
 
 use crate::batch::{Batches, on_nodes};
 use crate::nodes::systemctl;

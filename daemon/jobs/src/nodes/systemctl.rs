@@ -1,4 +1,4 @@
-//! systemd's services through `systemctl`: the commands, and what their output says.
+//! Builds `systemctl` commands, and parses their output.
 //!
 //! The jobs of services share it. A unit's name is checked before it goes into a command, so it
 //! can be neither an option nor a path.

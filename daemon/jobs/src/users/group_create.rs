@@ -1,4 +1,4 @@
-//! `group_create`: makes a group.
+//! `group_create`: creates a group.
 
 use crate::error::within;
 use crate::users;

@@ -1,4 +1,4 @@
-//! `group_delete`: takes a group away.
+//! `group_delete`: deletes a group.
 
 use crate::users;
 use crate::{Job, JobError, Run};

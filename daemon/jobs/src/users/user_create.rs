@@ -1,4 +1,4 @@
-//! `user_create`: makes a user.
+//! `user_create`: creates a user.
 
 use crate::error::within;
 use crate::users;

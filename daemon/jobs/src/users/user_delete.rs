@@ -1,4 +1,4 @@
-//! `user_delete`: takes a user away.
+//! `user_delete`: deletes a user.
 
 use crate::users;
 use crate::{Job, JobError, Run};

@@ -1,4 +1,4 @@
-//! Reading a BMC's firmware, its update tasks, and what speaks against an update.
+//! Reads a BMC's firmware inventory, its update tasks, and the conditions that block an update.
 
 use super::https::Client;
 use super::redfish::{allowed, entries, linked, members};

@@ -1,4 +1,4 @@
-//! Conversations with BMCs: one at a time with each, and no login that was denied a moment ago.
+//! Sessions with BMCs. Each BMC gets one at a time, and a denied login is not repeated at once.
 
 mod https;
 mod inventory;

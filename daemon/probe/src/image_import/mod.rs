@@ -1,4 +1,4 @@
-//! The probe that brings images in. Foreign archives are unpacked here, away from the daemon.
+//! The probe process that imports images. Foreign archives are unpacked here, outside the daemon.
 //!
 //! Every file becomes a `spool` in the working folder, called by its SHA-256. No name from a
 //! `source` or a `package` is ever a path on this machine.

@@ -1,4 +1,4 @@
-//! Where files come from: the member's own folder, a web server, or a bucket.
+//! The sources of image files: a local directory, a web server or an S3 bucket.
 
 use super::spool::Spool;
 use crate::{credential, http_client};

@@ -1,4 +1,4 @@
-//! A file on its way into the working folder.
+//! Writes an incoming file into the working directory.
 
 use sha2::{Digest, Sha256};
 use std::io::{self, Read, Write};

@@ -1,4 +1,4 @@
-//! The facts that one login brings: the script for the device, and how its output is read.
+//! Collects a device's facts in one ssh login: the script, and the parser of its output.
 
 use super::{LIMIT, quoted};
 use serde_json::json;

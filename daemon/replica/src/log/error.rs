@@ -1,4 +1,4 @@
-//! What can be wrong with a log, and how it is told: damage, findings of a check, errors.
+//! The errors of the log, and the reports of corruption.
 //!
 //! Values only. Wording here is read by operators: a path, a place, what it means.
 

@@ -1,4 +1,4 @@
-//! What a sequence of valid records means: the log as it stood after the last of them.
+//! Replays valid records into the log's entries and hard state.
 //!
 //! Pure; `scan` feeds it. An entry inside the log replaces everything from its index on, as raft
 //! does when a new leader overrules an old one; nothing is ever erased on disk for that.

@@ -1,4 +1,4 @@
-//! Reads the segments of a log folder and tells what is there: entries, a torn tail, or damage.
+//! Scans the segments of a log, and tells valid entries, a torn tail and corruption apart.
 //!
 //! Reads only; [`super::Log::open`] and [`super::verify`] call it. The rule: an invalid record
 //! above what the segment's head promises as durable is a torn tail, at or below it is damage. A

@@ -1,5 +1,5 @@
-//! Committed entries on their way to the shell. A change of members waits until the disk knows that
-//! it is committed: who of two voters removes the other has nobody left to learn it from.
+//! Releases committed entries for apply. A conf change waits until its commit index is on disk,
+//! because a voter that removes its only peer cannot learn that index again.
 
 use super::{Node, Output, storage};
 use crate::entry::{Entry, EntryKind};

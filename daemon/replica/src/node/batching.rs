@@ -1,5 +1,4 @@
-//! How often a leader speaks. Each message costs every member a wake-up, so what can travel
-//! together does.
+//! Batches the leader's messages, because each one wakes every follower.
 //!
 //! **Proposals go in rounds.** While one is on its way to a majority, a shell keeps what comes
 //! meanwhile, and hands it in as the next one: one message, one write and one sync for all of it.

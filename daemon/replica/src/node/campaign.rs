@@ -1,5 +1,5 @@
-//! When this node campaigns: after raft's time, at once if it is alone, and never between a
-//! leader's snapshot and its install.
+//! Decides when this node campaigns: after the election timeout, at once if it is the only voter,
+//! and never during a snapshot install.
 
 use super::Node;
 use raft::StateRole;

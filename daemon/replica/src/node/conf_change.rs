@@ -1,4 +1,4 @@
-//! Changes of the members: proposed one at a time, and counted once the shell says that State took
+//! Membership changes. They are proposed one at a time, and take effect once State has accepted
 //! them.
 
 use super::{Node, Output, Refusal};

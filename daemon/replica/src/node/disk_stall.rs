@@ -1,6 +1,5 @@
-//! A log whose disk does not answer: a dead drive, a frozen file system, shared storage that is
-//! gone. Heartbeats need no disk, so a leader with such a log would keep its place for ever, and
-//! nothing would be committed.
+//! Detects a disk that hangs under the log. Heartbeats need no disk, so such a leader would
+//! otherwise stay leader and commit nothing.
 //!
 //! So it hands the place to a voter that has on its disk what this node has not. If there is none,
 //! all disks hang together, and nobody would do better. A node whose log hangs does not want to

@@ -1,4 +1,4 @@
-//! What goes into a node and what comes out of it.
+//! The inputs and outputs of a raft node.
 //!
 //! Values only. A shell turns the outside into [`Input`]s and carries [`Output`]s out, in order.
 

@@ -1,4 +1,4 @@
-//! Who is wanted as leader: this node's own part in it, and how it votes for that.
+//! Leader priority, and its effect on this node's votes.
 //!
 //! Raft refuses a vote to a candidate of a lower priority that has no more entries than the voter.
 //! A node that may not lead refuses nobody for it, or there might be no leader at all; and a member

@@ -1,4 +1,4 @@
-//! What a node is made with: limits and timing, each with the reason for its number.
+//! The limits and timeouts of a raft node, each with the reason for its value.
 //!
 //! Values, and their translation for raft. Nothing here is read from a file; the shell fills it in.
 

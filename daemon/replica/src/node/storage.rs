@@ -1,4 +1,4 @@
-//! The log in memory, as raft reads it: every entry behind the floor, at most a snapshot interval.
+//! Raft's in-memory storage: the entries since the last compaction, at most a snapshot interval.
 //!
 //! Entries are here before they are on disk (raft asks for them at once); the node tells raft
 //! separately what is persisted. Only [`super::Node`] uses this.

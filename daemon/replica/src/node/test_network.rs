@@ -1,5 +1,5 @@
-//! A few nodes without disks over a bus of messages, for the tests beside it: what is written is
-//! persisted at once, what is committed is applied at once.
+//! A network of diskless nodes for unit tests. Writes are persisted and commits are applied at
+//! once.
 
 use super::*;
 use crate::entry::EntryKind;

@@ -1,4 +1,4 @@
-//! Which messages of peers are let in: what raft would panic on, or should never see, stays out.
+//! Validates peers' messages, and drops those on which raft would panic.
 //!
 //! Pure; [`super::Node`] calls it for every message. The shell has verified who sent it.
 

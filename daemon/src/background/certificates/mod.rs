@@ -1,4 +1,4 @@
-//! The certificates in use: `serving` puts them into force, `renewal` gets new ones in time.
+//! TLS certificates. `serving` activates them, and `renewal` replaces them before they expire.
 
 pub mod renewal;
 pub mod serving;

@@ -1,6 +1,5 @@
-//! Node certificates renew themselves: at two thirds of its life, or when the node has moved to a
-//! host that it does not name, a node asks the master for another one, with the key that it has,
-//! and goes over to it without a restart.
+//! Renews the node certificate, at two thirds of its life or after the node's address changed. The
+//! master signs the existing key, and the node switches without a restart.
 //!
 //! Peers know each other by the hash of that key, so a node whose certificate has expired still
 //! reaches the master and is renewed too. The master signs with the key of the authority, which

@@ -1,4 +1,4 @@
-//! What a feed says of one record: JSON for programs, and one fixed text for people.
+//! Formats a record for a feed: JSON for programs, and one fixed text for people.
 
 use crate::engine::Engine;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! Feeds: the master reads the history from each feed's cursor on, and sends what the feed keeps.
-//! A record becomes a `message`, which a `receiver` takes.
+//! Feeds. The master reads the history from each feed's cursor, formats matching records with
+//! `message`, and delivers them with `receiver`.
 
 mod message;
 mod receiver;

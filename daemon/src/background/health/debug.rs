@@ -1,4 +1,4 @@
-//! What is gathered for whoever looks for a fault: of one node, and of all into one archive.
+//! Collects the support archive of `debug_collect`, on one node and across all nodes.
 //!
 //! Nothing in it is a secret: settings have none, the log is written without parameters, records
 //! and the published configuration have commitments in the place of secrets. Keys, State itself and

@@ -1,5 +1,4 @@
-//! What this node can tell of itself, of revisions and of records: read-only answers for methods
-//! and job functions.
+//! The health of this node: its facts and problems, for methods and job functions.
 
 mod addresses;
 pub mod debug;

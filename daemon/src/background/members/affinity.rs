@@ -1,4 +1,4 @@
-//! The master's place goes back to the voter that is wanted more, once that has been steady.
+//! Transfers leadership to a voter with a higher affinity, once that voter has been stable.
 //!
 //! An election prefers it already (raft's priority), but it may have been away then. It gets the
 //! place when it answers, has caught up, and both have been so, it as a voter and this node as the

@@ -1,4 +1,4 @@
-//! Catching up: fetches what is missing in this node's history, newest first, while it serves.
+//! Fetches the records that this node's history lacks, newest first, while the node serves.
 //!
 //! What to ask for next is the history's to say ([`HistoryHandle::wanted`]): so this goes on after
 //! a restart, a new snapshot or a new floor without knowing of them. A member that fails, has not

@@ -1,4 +1,4 @@
-//! What a node owes its cluster beside jobs, and a master its members.
+//! The background loops for membership: reports, promotion, snapshots, backfill and key rotation.
 //!
 //! `keeper` looks what is due; `install` fetches a snapshot that was offered, `catch_up` the
 //! history behind it, `rotation` a new cluster key; `preference` hands the master's place to the

@@ -1,5 +1,5 @@
-//! What a node does for its cluster beside jobs: reports to the master, fetches what it lacks; and
-//! what a master owes its members: noting that one has joined, seating one that has caught up.
+//! The membership loop. Every node reports to the master and fetches what it lacks. The master
+//! marks nodes as joined, and promotes those that have caught up.
 //!
 //! All of it follows from State and from what was reported, so a new master goes on where the old
 //! one stopped. One loop looks at everything, when something changed that may concern it; what

@@ -1,5 +1,4 @@
-//! Fetching the snapshot that a leader offered: whole file, piece by piece, verified, then put in
-//! its place by a rename.
+//! Downloads the snapshot that the leader offered, verifies it, and installs it by a rename.
 //!
 //! The newest order wins. A fetch that fails is tried again, with any member that answers, for as
 //! long as the order stands; pieces that are here are not fetched again. Raft hears of it when it

@@ -1,6 +1,5 @@
-//! Outputs of commands among the members: `spread` copies one to further members and finds it
-//! there, `tend` makes up for lost copies and gives an output up with its jobs. The folder that
-//! holds them is [`tiebeamd_store::blobs`].
+//! Replication of commands' outputs. `replicate` copies an output to other nodes, and `repair`
+//! replaces lost copies and deletes unused ones. [`tiebeamd_store::blobs`] stores them.
 
 pub mod repair;
 pub mod replicate;

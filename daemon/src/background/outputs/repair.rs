@@ -1,5 +1,4 @@
-//! What becomes of the blobs of this node: lost copies are made up for, and what no record names
-//! any more is removed.
+//! Replaces lost copies of this node's blobs, and deletes blobs that no record references.
 //!
 //! All are looked at when members came or went, when a command ended with fewer copies than it
 //! should have, and now and then. A blob that no member takes is offered again after pauses that

@@ -1,5 +1,4 @@
-//! Blobs among the members: a copy on the node that ran the command and on two more, made before
-//! the command counts as ended.
+//! Copies a command's output to two more nodes, before the command counts as ended.
 //!
 //! The holder asks a member to keep a blob, the member fetches it from the holder and verifies it:
 //! nobody takes bytes that they did not ask for. A member that cannot be reached when a command

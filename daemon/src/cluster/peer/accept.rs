@@ -1,4 +1,4 @@
-//! Where peers come in: from the front's ClientHello to a stream or a server of requests.
+//! Accepts peers' connections from the front, and serves them as frame streams or as requests.
 //!
 //! Peers have their own turns for handshakes and their own limit of connections, so that a flood of
 //! clients keeps no member out. Whoever is refused gets a TLS alert or a close; the log gets the

@@ -1,4 +1,4 @@
-//! All that is kept of one member: where it is, what waits for it, what came from it, its seats.
+//! The state of one peer: its address, outbox, last contact and connection slots.
 //!
 //! A link lives as long as the member is in the directory; `gone` ends everything that belongs to
 //! it. It does no I/O. `stream`, `requests` and `door` work with it.

@@ -1,4 +1,4 @@
-//! Says who may be logged now: at most once per pause and key.
+//! Throttles log messages to one per interval and key.
 //!
 //! A bounded map of times and nothing else. What it holds back is still counted by its callers.
 

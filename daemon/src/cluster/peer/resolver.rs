@@ -1,5 +1,5 @@
-//! Where the name of a member leads. A look-up has its own limit, apart from that of a connection:
-//! with a nameserver that is silent it takes five seconds, and then it is answered by the next one.
+//! Resolves peers' host names. A lookup has its own timeout, because a dead nameserver takes five
+//! seconds before the next one is asked.
 //!
 //! The number that a name led to when the last connection was made is kept, and used where the
 //! look-up takes longer or fails. One look-up goes on at a time: each takes one of the few threads

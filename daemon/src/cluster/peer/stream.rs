@@ -1,4 +1,4 @@
-//! The stream of frames: writing it to a member, again and again, and reading one that came.
+//! Writes the frame stream to a peer, with reconnects, and reads incoming streams.
 //!
 //! The writer takes all frames that wait, hands them to TLS as one vectored write, and flushes when
 //! nothing is left. Both sides say something every second; five seconds without a byte, or without

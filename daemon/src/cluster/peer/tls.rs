@@ -1,4 +1,4 @@
-//! What this node proves itself with to peers, and what it trusts; replaceable while running.
+//! The TLS identity and trust roots for peers. Both can be replaced at run time.
 //!
 //! Always the node certificate of the cluster's CA, never the one that clients see. TLS 1.3 only:
 //! both ends are of this program. Sessions are never resumed: a resumed one would not be verified

@@ -1,4 +1,4 @@
-//! Who is at the other end: the check of a peer's certificate, inside the TLS handshake.
+//! Authenticates a peer by its certificate, inside the TLS handshake.
 //!
 //! Four things have to be right: the chain to the cluster's CA, the URI that names a node of this
 //! cluster, that node with that incarnation among the members, and the hash of its key. A dialer

@@ -1,4 +1,4 @@
-//! The bytes of the peer channel: what a connection begins with, and the head of a frame.
+//! The wire format of the peer channel: the greeting and the frame header.
 //!
 //! The dialer says four bytes: the letter of what it wants, the version of this layout, and the
 //! number of its own format (big-endian). The acceptor answers with the same four, its own format

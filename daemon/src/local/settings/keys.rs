@@ -1,5 +1,5 @@
-//! Every key of the settings file: what it means, how its value is written in the environment,
-//! and whether SIGHUP can change it.
+//! The keys of the settings file, each with its help, its environment variable, and whether SIGHUP
+//! reloads it.
 //!
 //! This module owns the one table from which the commented file, the environment's names and the
 //! reload are made; a test holds it equal to [`super::Settings`]. It decides nothing.

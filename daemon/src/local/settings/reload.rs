@@ -1,4 +1,4 @@
-//! What SIGHUP changes: the settings that can change live, and the names of those that cannot.
+//! Reloads the settings on SIGHUP, and names those that need a restart.
 //!
 //! This module owns the comparison. It is pure; the daemon reads the file, asks [`reload`], puts
 //! the result into force and logs the names.

@@ -1,4 +1,4 @@
-//! The settings as a commented file: what `init` writes and what `etc/tiebeamd.yaml` shows.
+//! Renders the settings as a commented file, for `init` and for `etc/tiebeamd.yaml`.
 //!
 //! This module owns the text. Every key stands in it with its meaning and default; a key that has
 //! its default is commented out, so that a later version's default holds. It does no I/O.

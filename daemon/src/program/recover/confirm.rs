@@ -1,4 +1,4 @@
-//! The operator's word for what cannot be undone: the cluster's name, typed or given.
+//! Asks the operator to confirm an irreversible step with the cluster's name.
 
 use std::io::{BufRead, IsTerminal, Write};
 

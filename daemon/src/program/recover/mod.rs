@@ -1,4 +1,4 @@
-//! `tiebeamd recover`: the offline ways out of what a cluster cannot get out of by itself.
+//! `tiebeamd recover`: offline repairs for failures from which a cluster cannot recover by itself.
 //!
 //! `--only-voter` is for a quorum that is lost for good: this node goes on alone, with everything
 //! that its log holds, in a new incarnation of the cluster. `--skip-entry` is for an entry that no

@@ -1,4 +1,4 @@
-//! `tiebeamd recover --skip-entry`: an entry that no member can apply is taken out by hand.
+//! `tiebeamd recover --skip-entry`: replaces a log entry that no node can apply.
 //!
 //! In its place stands another one, made from it alone, whose effect is a record that says so. So
 //! all members on which this is done hold the same log, and whoever catches up later gets it from

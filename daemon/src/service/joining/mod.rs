@@ -1,4 +1,4 @@
-//! A node becomes a member, the master's side: what both say to each other.
+//! The master's side of a join, with the request and response types.
 //!
 //! `token` reads the text of a token, `desk` answers the node that has one. The node's key is made
 //! on the node and never leaves it.

@@ -1,4 +1,4 @@
-//! Parts below their whole, for `job_info`, `job_history` and events.
+//! Adds child jobs below their parent, for `job_info`, `job_history` and events.
 
 use crate::engine::Engine;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! The one table of methods: where each may run, who may call it, what it says of itself.
+//! The table of RPC methods, each with its routing, rights and help.
 //!
 //! `system.*` and `rpc.discover` are the front's, made from this table. A method is added by a row
 //! here; the security table of the tests fails until it has a row there too.

@@ -1,4 +1,4 @@
-//! What a command printed: as a text in one answer (`job_file`), or its bytes piece by piece.
+//! Serves a command's output: as one string (`job_file`), or as bytes in chunks.
 
 use super::arguments::Arguments;
 use super::jobs::note_read;

@@ -1,4 +1,4 @@
-//! Blobs that are being fetched from other members: each by one at a time, and few at once.
+//! Limits fetches of blobs from peers: one at a time for each blob, and few in all.
 //!
 //! Owns nothing but their names. A disk that fills up is looked at between two pieces, so the
 //! number of those who write at once bounds by how much the look can be late. Who fetches takes a

@@ -1,4 +1,4 @@
-//! Which jobs a blob belongs to.
+//! Records which jobs reference a blob.
 //!
 //! Owns the text beside a blob, which also travels with the wish that a copy be kept: a line per
 //! job whose record names it. Of many jobs those that are archived become one line, `records` and

@@ -1,4 +1,5 @@
-//! Fills gaps: takes parcels of records from a peer, newest first, verifies them, makes segments.
+//! Backfills gaps in the history. It verifies batches of records from a peer, newest first, and
+//! writes segments.
 //!
 //! A parcel must end where the gap ends, with the hash that the record behind it follows, and each
 //! of its records must have its own hash; so what is taken is what the chain's head vouches for,

@@ -1,4 +1,4 @@
-//! Blocks: what a history segment is made of.
+//! The format of the blocks in a history segment.
 //!
 //! A block is a header and a run of records in chain order, compressed with zstd. The header's
 //! CRC covers the header and the stored bytes, so a block is whole or it is nothing. This module

@@ -1,4 +1,4 @@
-//! Outlines: the facts of a run of records, packed so that a search can pass over many.
+//! Summaries of runs of records, which let a search skip many records at once.
 //!
 //! First the time range and the dictionaries (names, users, sets of nodes), which tell whether
 //! the run can hold a match at all; then a few bytes per record. An unsealed block has its outline

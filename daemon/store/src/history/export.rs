@@ -1,4 +1,4 @@
-//! The segments as files, for a backup: which there are, and how much of each belongs to it.
+//! Lists the segment files and their valid lengths, for a backup.
 //!
 //! It reads only, and works beside a running daemon: segments are only appended to, and each is
 //! held open, so that one which is dropped or replaced meanwhile is still read as it was.

@@ -1,4 +1,4 @@
-//! What a search looks for: the filter of `job_history`, and which facts and outlines fit it.
+//! The filter of a search, and its match against index fields and block summaries.
 
 use super::block_summary::BlockSummary;
 use super::index_fields::{IndexFields, Subject};

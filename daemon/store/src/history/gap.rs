@@ -1,4 +1,4 @@
-//! Gaps: which records between the floor and the head are not here, and what ends a gap.
+//! Tracks the ranges of records that this node lacks between the floor and the head.
 //!
 //! Nothing of it is stored: a gap is what lies between two segments, or between the newest segment
 //! and the chain head that State jumped to. After a restart the segments say the same again, and

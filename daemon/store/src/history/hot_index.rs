@@ -1,4 +1,4 @@
-//! The hot index: what makes the newest records found before their segments are sealed.
+//! The hot index, which finds the newest records until their segment is sealed.
 //!
 //! It is a sorted map behind a small trait; `sled` is today's engine, used as its limits demand:
 //! one tree, so that a batch is atomic; no flusher of its own; `flush` followed by our own

@@ -1,4 +1,4 @@
-//! Facts: the few things of a record by which it is looked for.
+//! Extracts the fields by which a record is indexed.
 //!
 //! They are read from the record's canonical JSON once, when it is archived; the outlines keep
 //! them in a compact form. This module is pure. It takes any bytes: a record that it does not

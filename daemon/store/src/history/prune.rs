@@ -1,4 +1,4 @@
-//! Records of reads that are pruned: which are hidden, which may go, how they go.
+//! Prunes records of reads: it hides them first, and later removes them from segments.
 //!
 //! State says below which index no record of a read is kept. From then on readers do not see them.
 //! They leave the disk later: a sealed segment that lies below as a whole is written again without

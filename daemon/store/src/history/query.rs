@@ -1,4 +1,4 @@
-//! The history as its readers see it: by job, by number, by revision, by range.
+//! Reads the history by job, by record number, by revision or by range.
 //!
 //! Any thread may read while the writer appends. A look-up goes from left to right through
 //! memory, hot index and index files; a record is in the next place before it leaves the one

@@ -1,4 +1,4 @@
-//! Records that were handed over and are not written yet, and the wishes to the history thread.
+//! The queue of records and commands for the history's writer thread.
 //!
 //! It is queue and memory in one: the thread takes records from it in order, and readers find them
 //! in it until they can be found in the segments and the index. It is bounded; who hands over more

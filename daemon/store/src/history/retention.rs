@@ -1,4 +1,4 @@
-//! What the history keeps: its bytes, the floor that a bound asks for, dropping what lies below.
+//! Measures the history, finds the floor for a size limit, and drops the segments below it.
 //!
 //! Only whole segments go, from the oldest on, and never the newest: its last record is what the
 //! next one follows. One that could not be sealed goes like the others: it would keep them all. A

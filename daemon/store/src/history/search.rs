@@ -1,4 +1,4 @@
-//! Searches: pages of summaries, newest first, by who, what, when.
+//! Searches the history by user, job and time, in pages with the newest first.
 //!
 //! A search walks down the chain: through memory, then outlines in the hot index, then the runs
 //! that the index files name for the filter's terms. It reads no record, only facts. Each page

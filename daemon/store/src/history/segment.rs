@@ -1,4 +1,4 @@
-//! One segment file: where its blocks are, and how they are read.
+//! Reads the blocks of one segment file.
 //!
 //! A segment grows until it is sealed; then it never changes, and its index file knows its blocks.
 //! Reading is by position (`pread`), so it needs no lock against the writer: what is in the block

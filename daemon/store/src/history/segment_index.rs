@@ -1,4 +1,4 @@
-//! The index file of a sealed segment, read: who, what, when, in sorted tables.
+//! Reads the index file of a sealed segment, which has sorted tables by user, job and time.
 //!
 //! It is written once by [`super::seal`] and never changes. Only its footer stays in memory, about
 //! 300 bytes a segment; tables are searched where they lie. It holds no truth: one that is

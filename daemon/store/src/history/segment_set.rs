@@ -1,4 +1,4 @@
-//! The segments as readers see them: which there are, and their blocks through a small cache.
+//! The set of segments for readers, with a small cache of blocks.
 //!
 //! The list changes only when a segment begins, is sealed, is dropped, or when a
 //! tail is cut at the opening.

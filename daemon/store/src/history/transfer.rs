@@ -1,4 +1,4 @@
-//! Parcels: records on their way from a node that has them to one that does not.
+//! The format of the record batches that nodes send each other.
 //!
 //! A parcel is a run of records without a gap, with the hash that the first of them follows. On the
 //! wire it is a version byte and one block, the same form that segments have: compressed, with a

@@ -1,4 +1,5 @@
-//! Keeps a folder's `bounds.json` true: a bound is on disk before a file goes by it.
+//! Maintains a directory's `bounds.json`. A new bound is durable before any file is deleted under
+//! it.
 
 use crate::durable;
 use std::io::{self, Write};

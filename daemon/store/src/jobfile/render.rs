@@ -1,4 +1,4 @@
-//! The text of a job, from its record.
+//! Renders a job file from a record.
 //!
 //! The layout is `tiebeam_proto::jobfile`'s, which the client shares; this adds what the history
 //! knows: the record's place and its addenda. The same records give the same bytes on every node.

@@ -1,4 +1,4 @@
-//! `tiebeam config blame`: who set each value.
+//! `tiebeam config blame`: shows the job and the user that set each value.
 
 use super::{params, run_job};
 use crate::StartOptions;

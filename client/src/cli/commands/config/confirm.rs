@@ -1,4 +1,5 @@
-//! A change that a person looks at before it is made: its diff, a question, then exactly that.
+//! Previews a change as a diff, asks for confirmation, and applies exactly that change. The
+//! subcommands that write share it.
 
 use super::{conflict, note_revision, params, plan_again, run_job, set};
 use crate::StartOptions;

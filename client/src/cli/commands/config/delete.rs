@@ -1,4 +1,4 @@
-//! `tiebeam config delete`: takes a path out, after a look at the diff.
+//! `tiebeam config delete`: deletes a path, after a preview.
 
 use super::confirm::PendingChange;
 use super::params;

@@ -1,4 +1,4 @@
-//! `tiebeam config diff`: what changed between two revisions.
+//! `tiebeam config diff`: shows the difference between two revisions.
 
 use super::{params, run_job, set};
 use crate::StartOptions;

@@ -1,4 +1,4 @@
-//! `tiebeam config edit`: a part of the configuration in an editor, and then a look at the diff.
+//! `tiebeam config edit`: opens a subtree in an editor, then previews and applies the change.
 
 use super::confirm::{PendingChange, last_change};
 use super::{params, run_job};

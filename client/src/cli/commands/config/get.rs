@@ -1,4 +1,4 @@
-//! `tiebeam config get`: the tree, or a part of it, now or at a revision.
+//! `tiebeam config get`: prints the tree or a subtree, now or at a revision.
 
 use super::{params, run_job};
 use crate::StartOptions;

@@ -1,4 +1,4 @@
-//! `tiebeam config import`: a file's content merged below `app`, after a look at the diff.
+//! `tiebeam config import`: merges a file below `app`, after a preview.
 
 use super::confirm::PendingChange;
 use super::params;

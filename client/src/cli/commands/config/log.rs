@@ -1,4 +1,4 @@
-//! `tiebeam config log`: which revisions there were, and who made them.
+//! `tiebeam config log`: lists revisions with their authors.
 
 use super::{params, run_job};
 use crate::StartOptions;

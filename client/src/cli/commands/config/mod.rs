@@ -1,4 +1,4 @@
-//! `tiebeam config`: look at the configuration and change it; one file per subcommand.
+//! `tiebeam config`: reads and changes the configuration. Each subcommand has its own file.
 
 pub mod blame;
 mod confirm;

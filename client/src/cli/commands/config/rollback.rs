@@ -1,4 +1,4 @@
-//! `tiebeam config rollback`: a new revision with an old content.
+//! `tiebeam config rollback`: restores an old revision as a new one.
 
 use super::confirm::confirm_and_apply;
 use super::params;

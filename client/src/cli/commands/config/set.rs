@@ -1,4 +1,4 @@
-//! `tiebeam config set`: one value below `app`.
+//! `tiebeam config set`: sets one value below `app`.
 
 use super::{note_revision, params, run_job};
 use crate::StartOptions;

@@ -1,4 +1,4 @@
-//! `tiebeam config undo`: takes one change back.
+//! `tiebeam config undo`: reverts the change of one revision.
 
 use super::confirm::confirm_and_apply;
 use super::params;

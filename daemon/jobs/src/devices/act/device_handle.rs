@@ -1,4 +1,4 @@
-//! One device in the hands of a job: looks at it, and requests that are sent once.
+//! A job's handle to one device. It polls the device, and sends each request at most once.
 
 use super::params::ActParams;
 use crate::devices::survey;

@@ -1,4 +1,4 @@
-//! Taking a machine out of the scheduler before an act, and giving it back.
+//! Drains a machine in Slurm before an action, and resumes it afterwards.
 
 use super::device_handle::{ASIDE, Delivery, DeviceHandle, GAVE_UP, RESTORING, RequestResult};
 use super::params::LONGEST_S;

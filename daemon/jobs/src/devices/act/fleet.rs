@@ -1,4 +1,5 @@
-//! An act on many devices: a part for each, in a moving window, and the members last.
+//! Runs an action on many devices: one child job each, in a sliding window, with cluster members
+//! last.
 
 use super::params::{ActParams, LONGEST_S};
 use crate::batch::Batches;

@@ -1,4 +1,5 @@
-//! Devices that are members of this cluster: one at a time, and never below a majority.
+//! Protects the quorum when a device is a node of this cluster. Such devices are handled one at a
+//! time.
 
 use super::device_handle::DeviceHandle;
 use super::params::Verb;

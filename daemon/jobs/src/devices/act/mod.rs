@@ -1,4 +1,4 @@
-//! What `device_power`, `device_reboot` and `device_run` share.
+//! The steps that `device_power`, `device_reboot` and `device_run` share.
 //!
 //! `call` reads and admits the parameters. A `fleet` makes a part of each device, and a `preview`
 //! only looks. One device is a `machine`: its `rules` are checked, with those for `members`, and it

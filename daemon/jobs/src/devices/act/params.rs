@@ -1,4 +1,4 @@
-//! A call of an act: what it asks for, what it locks, and which permits cover it.
+//! The parameters of an action on devices, its locks, and the permits that cover it.
 
 use crate::JobError;
 use crate::batch::{self, Batches};

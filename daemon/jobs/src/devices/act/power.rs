@@ -1,5 +1,5 @@
-//! Bringing the power into a state. What the BMC answers to a request decides nothing: only the
-//! power that is read afterwards does.
+//! Sets a device's power state. Success is decided by reading the state afterwards, never by the
+//! BMC's response.
 
 use super::device_handle::{Delivery, DeviceHandle, REQUEST, RESTORING, check_failure};
 use super::preconditions;

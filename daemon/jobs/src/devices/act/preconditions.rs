@@ -1,4 +1,4 @@
-//! The rules that decline an act: some once at its beginning, some before each request.
+//! The preconditions of an action. Some are checked once, and some before each request.
 
 use super::device_handle::{DeviceHandle, check_failure};
 use super::params::Verb;

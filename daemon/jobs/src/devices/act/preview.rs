@@ -1,4 +1,4 @@
-//! The dry run of an act: one line for each device, from looks alone.
+//! The dry run of an action: one line for each device, from polls alone.
 
 use super::device_handle::DeviceHandle;
 use super::params::{ActParams, Verb};

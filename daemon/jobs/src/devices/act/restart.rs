@@ -1,4 +1,5 @@
-//! Climbing the ladder: a look, a request, and a watch for each rung, until the machine is back.
+//! Restarts a machine by escalation. Each step polls, sends a request and watches, until the
+//! machine is back.
 
 use super::device_handle::{ASIDE, Delivery, DeviceHandle, REQUEST, RESTORING};
 use super::{members, power, preconditions};

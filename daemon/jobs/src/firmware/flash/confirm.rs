@@ -1,4 +1,4 @@
-//! The end of an update: the machine is back, and three looks agree on its version.
+//! Confirms an update: the machine is back, and three polls agree on its version.
 
 use super::super::inventory::FirmwareStatus;
 use super::super::maintenance;

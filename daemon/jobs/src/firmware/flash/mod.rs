@@ -1,4 +1,4 @@
-//! One image on one target: a few requests of a second each, and looks in between.
+//! Flashes one image on one target, as short requests with polls between them.
 //!
 //! The job looks `before`, has the BMC `write` the image, `restart`s what needs that, and has the
 //! version `confirm`ed. The `operation` is what these steps share.

@@ -1,4 +1,4 @@
-//! What the steps of one update share: how far it has come, its limit, and its looks.
+//! The state that the steps of one update share: progress, deadline and polling.
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::options::limit_s;

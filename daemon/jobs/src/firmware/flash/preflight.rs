@@ -1,4 +1,4 @@
-//! The look before anything is sent, and the rules that decline an image.
+//! The poll before anything is sent, and the rules that decline an image.
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::wait::PollTimer;

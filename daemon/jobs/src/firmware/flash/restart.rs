@@ -1,5 +1,5 @@
-//! The restart that makes written firmware run. No ladder is climbed: a harder rung could cut the
-//! power of a machine that writes its flash.
+//! The restart that activates new firmware. It never escalates, because a harder step could cut the
+//! power during a write.
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::preconditions;

@@ -1,6 +1,6 @@
-//! Attempts to have the BMC fetch and write the image. The image's address is the fence: once an
-//! attempt is closed, a request that still arrives makes the BMC fetch nothing. An upload has no
-//! fence, and is repeated only if it certainly was not taken.
+//! Has the BMC fetch and write an image. Each attempt gets its own download URL, which stops
+//! working when the attempt ends, so a late request writes nothing. An upload has no such fence,
+//! and is repeated only if it certainly was not accepted.
 
 use super::super::image_replicas;
 use super::super::wait::PollTimer;
