@@ -36,6 +36,8 @@
 //! [`blocking::Client`] is the same without `async`. The command line `tiebeam` is built from the
 //! module [`cli`], which is public for its tests only.
 
+#![warn(missing_docs)]
+
 pub mod blocking;
 pub mod cli;
 pub mod verify;

@@ -4,6 +4,8 @@
 //! JSON, the XML-RPC codec, limits. It does no I/O, reads no clock and never panics on input.
 //! Everything else in the workspace imports it; it imports nothing of the workspace.
 
+#![warn(missing_docs)]
+
 pub mod canonical;
 pub mod chain;
 pub mod error;

@@ -41,7 +41,6 @@ pub struct Act {
 /// What one process does.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "each variant explains its fields")]
 pub enum DeviceRequest {
     /// Asks the system to reboot.
     Ssh,
@@ -65,7 +64,6 @@ pub enum DeviceRequest {
 /// A request to a BMC during a firmware update.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "each variant explains its fields")]
 pub enum Update {
     /// Fetch `url` for the `item` at this path, and apply it `at_once` or at the next restart.
     Fetch { url: String, item: String, at_once: bool },

@@ -6,7 +6,6 @@ use std::fmt;
 /// One check. `daemon/docs/devices.md` says what each one gives.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-#[expect(missing_docs, reason = "the manual has the table of checks")]
 pub enum Check {
     State,
     Echo,

@@ -19,7 +19,6 @@ pub const OWN_FIELDS: [&str; 10] =
 /// The fields of a device or profile. `daemon/docs/devices.md` says what each one means.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[expect(missing_docs, reason = "the manual has the table of fields")]
 pub struct DeviceEntry {
     pub address: Option<String>,
     pub also: Vec<String>,

@@ -9,7 +9,6 @@ pub(crate) const TELL: &str = "tell";
 /// One way to restart a machine. `daemon/docs/acts.md` says what each one sends.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-#[expect(missing_docs, reason = "the manual has the table of rungs")]
 pub enum Rung {
     Ssh,
     Reset,

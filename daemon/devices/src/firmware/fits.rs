@@ -21,7 +21,6 @@ pub struct Fits {
 
 /// The rule that leaves an image out. A later one is nearer to fitting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "each is a list of `fits`")]
 pub enum Mismatch {
     Target,
     Maker,

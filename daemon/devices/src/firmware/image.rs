@@ -24,7 +24,6 @@ pub type Images = BTreeMap<String, Image>;
 /// An entry below `firmware/images`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[expect(missing_docs, reason = "the manual has the table of fields")]
 pub struct Image {
     pub bmc_keeps_previous: bool,
     pub catalog: Option<String>,
@@ -71,7 +70,6 @@ enum Comparison {
 /// Kinds of targets, in the order in which a machine is updated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "the words are those of the field")]
 pub enum Component {
     Bmc,
     Bios,

@@ -11,7 +11,6 @@ use std::cmp::Ordering;
 /// The parameters of a call that bear on the choice.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[expect(missing_docs, reason = "the manual has the table of parameters")]
 pub struct SelectionOptions {
     pub to: Option<String>,
     pub tag: Option<String>,
@@ -24,7 +23,6 @@ pub struct SelectionOptions {
 /// An image beside the version that runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "the words are those of the result")]
 pub enum Compared {
     Newer,
     Same,

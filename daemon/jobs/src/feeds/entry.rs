@@ -43,7 +43,6 @@ pub struct Feed {
 /// What a receiver takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "the manual has the table")]
 pub enum FeedFormat {
     #[default]
     Webhook,

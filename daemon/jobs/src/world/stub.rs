@@ -32,7 +32,7 @@ macro_rules! stub {
         fn $name:ident(&$this:ident $(, $param:ident: $kind:ty)*) -> $result:ty $default:block
     )*) => {
         #[doc = concat!("[`", stringify!($real), "`] with a default for every method.")]
-        #[allow(missing_docs, unused_variables, clippy::unused_unit)]
+        #[allow(unused_variables, clippy::unused_unit)]
         pub trait $stub: Send + Sync {
             $(fn $name(&$this $(, $param: $kind)*) -> $result $default)*
         }
