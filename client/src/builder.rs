@@ -115,8 +115,8 @@ impl ClientBuilder {
         self
     }
 
-    /// How long to go on while no member can be reached or there is no master, counted from
-    /// the first failure on. Default: 30 s, which outlasts an election many times over.
+    /// The time to keep retrying while no node is reachable or there is no master, counted from the
+    /// first failure. Default: 30 s, which outlasts an election many times over.
     #[must_use]
     pub fn retry_for(mut self, within: Duration) -> Self {
         self.patience.retry_for = within;
@@ -131,8 +131,8 @@ impl ClientBuilder {
         self
     }
 
-    /// How long one answer may take, on top of the time that the call itself asks to wait.
-    /// Default: 60 s.
+    /// The timeout for one response, on top of the time that the call itself asks to wait. Default:
+    /// 60 s.
     #[must_use]
     pub fn answer_within(mut self, within: Duration) -> Self {
         self.patience.answer_within = within;

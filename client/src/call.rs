@@ -30,10 +30,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Time to ask for the members: it comes on top of a call that was answered already.
 const LEARN_WITHIN: Duration = Duration::from_secs(2);
 
-/// What a batch is called where a method's name is shown.
+/// The name of a batch where a method's name is shown.
 const BATCH: &str = "batch";
 
-/// How a client logs in; a client certificate is not here but in the TLS settings.
+/// The client's login. A client certificate is in the TLS settings instead.
 #[derive(Clone, Debug)]
 pub(crate) enum Credentials {
     /// By certificate or unix socket, or not at all.
@@ -47,12 +47,12 @@ pub(crate) enum Credentials {
 /// Tells a user why a call still waits.
 pub(crate) type Tell = fn(&Error);
 
-/// How long a client goes on.
+/// The client's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
     pub(crate) retry_for: Duration,
     pub(crate) answer_within: Duration,
-    /// Who is told, and after which time, that a call still finds nobody.
+    /// Callback that runs if no node has answered after this delay.
     pub(crate) waiting: Option<(Duration, Tell)>,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct Caller {
     pub(crate) clock: ServerClock,
 }
 
-/// What to do after an attempt failed.
+/// The next step after a failed attempt.
 #[derive(Debug)]
 enum Verdict {
     /// Tell the caller.
@@ -221,7 +221,7 @@ impl Caller {
         // The first failure: before it the call may have waited at the master for long.
         let mut failing: Option<Instant> = None;
         let mut pause = PAUSE_MIN;
-        // Why it is not known whether the job was made: what comes after that does not undo it.
+        // The error after which the job may exist. Later attempts do not remove that doubt.
         let mut lost = None;
         let mut waiting = self.patience.waiting;
         loop {
@@ -321,7 +321,7 @@ fn envelope(method: &str, params: &Value) -> Vec<u8> {
     request(method, params, 1).to_string().into_bytes()
 }
 
-/// What an attempt's end means: the table of the module's first paragraph.
+/// Classifies the end of an attempt, by the table at the top of this module.
 fn judge(
     sent: Result<Answer, Failure>,
     address: &Address,

@@ -33,7 +33,7 @@ pub struct Client {
     caller: Arc<Caller>,
 }
 
-/// What `job_cancel` answers.
+/// The response of `job_cancel`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cancelled {
     /// It had done nothing, and will not.
@@ -44,7 +44,7 @@ pub enum Cancelled {
     TooLate,
 }
 
-/// What a member says of its own health.
+/// A node's own health report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Health {
     /// It has applied everything committed when it started, and knows a master.
@@ -58,13 +58,13 @@ pub struct Health {
 pub struct OutputPiece {
     /// The bytes.
     pub bytes: Vec<u8>,
-    /// Where the next piece begins; `None` after the last one.
+    /// The offset of the next chunk; `None` after the last one.
     pub next: Option<u64>,
     /// Bytes that the command printed, kept or not.
     pub printed: u64,
 }
 
-/// What `user_login` answers.
+/// The response of `user_login`.
 #[derive(Clone, Debug)]
 pub struct Login {
     /// For [`ClientBuilder::token`].
@@ -419,7 +419,7 @@ impl Client {
         self.read("user_logout", json!([token.expose()])).await.map(drop)
     }
 
-    /// Who the cluster takes the caller for: `{user, groups, via, expires}`.
+    /// The caller as the cluster authenticates it: `{user, groups, via, expires}`.
     ///
     /// # Errors
     /// As [`call`](Self::call).

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// One parameter of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parameter {
-    /// What it means.
+    /// The parameter's help text.
     pub description: String,
     /// Types that are taken, by the JSON Schema (`string integer …`) if there is one, else by
     /// ConfD's names (`str int …`); empty means any.
@@ -19,7 +19,7 @@ pub struct Parameter {
     pub texts: bool,
 }
 
-/// What a job is and takes.
+/// A job's declaration.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobDescription {
     /// Its name.

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
-/// Where a lower error came from.
+/// The cause of an error.
 pub type Source = Box<dyn std::error::Error + Send + Sync + 'static>;
 
 /// An error of this client.
@@ -25,7 +25,7 @@ pub enum Error {
     Address {
         /// As it was given.
         text: String,
-        /// What is wrong with it.
+        /// The fault.
         reason: String,
     },
     /// A file that the builder names cannot be read.
@@ -35,14 +35,14 @@ pub enum Error {
         what: &'static str,
         /// Its path.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: Source,
     },
     /// The builder's TLS settings do not fit together.
     #[error("cannot set up TLS")]
     Tls {
-        /// Why.
+        /// The cause.
         #[source]
         source: Source,
     },
@@ -52,7 +52,7 @@ pub enum Error {
     Unreachable {
         /// The address tried last.
         address: String,
-        /// Why.
+        /// The cause.
         #[source]
         source: Source,
     },
@@ -67,24 +67,24 @@ pub enum Error {
     AnswerLost {
         /// The RPC method.
         method: String,
-        /// Where it was sent.
+        /// The address that the request went to.
         address: String,
         /// Its idempotency key, if it had one: the same call with it never runs twice.
         request_id: Option<String>,
-        /// Why.
+        /// The cause.
         #[source]
         source: Source,
     },
     /// HTTP 401: no login, or a wrong or expired one.
     #[error("{address} does not accept the login")]
     Login {
-        /// Who refused.
+        /// The node that refused.
         address: String,
     },
     /// HTTP 403: this caller may not talk to this member at all.
     #[error("{address} refuses the call: {reason}")]
     Refused {
-        /// Who refused.
+        /// The node that refused.
         address: String,
         /// The answer's text.
         reason: String,
@@ -92,17 +92,17 @@ pub enum Error {
     /// A redirect to something that is not a member over TLS.
     #[error("{address} redirects to {location:?}, which is not followed: {reason}")]
     Redirect {
-        /// Who redirected.
+        /// The node that redirected.
         address: String,
-        /// Where to.
+        /// The redirect's target.
         location: String,
-        /// Why it is not followed.
+        /// The reason for not following it.
         reason: &'static str,
     },
     /// An HTTP status that the protocol does not have.
     #[error("{address} answers with HTTP status {status}: {text}")]
     Status {
-        /// Who answered.
+        /// The node that answered.
         address: String,
         /// The status.
         status: u16,
@@ -112,11 +112,11 @@ pub enum Error {
     /// The answer is not what the protocol says.
     #[error("the answer of {address} to `{method}` is not understood: {reason}")]
     Answer {
-        /// Who answered.
+        /// The node that answered.
         address: String,
         /// The RPC method.
         method: String,
-        /// What is wrong with it.
+        /// The fault.
         reason: String,
     },
     /// The daemon made no job and says why.

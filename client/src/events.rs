@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_secs(20);
 /// Subscriptions made again in a row without one event list between them.
 const RENEWALS_MAX: u32 = 3;
 
-/// Whose jobs' events are wanted.
+/// Selects the jobs whose events are delivered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum JobsFilter {
     /// Every job that the caller may see.
@@ -29,10 +29,10 @@ pub enum JobsFilter {
     Ids(Vec<String>),
 }
 
-/// Which events are wanted.
+/// Selects the events to deliver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventFilter {
-    /// Whose jobs.
+    /// The jobs whose events are delivered.
     pub jobs: JobsFilter,
     /// `stage`, `command`, `progress`, `config`, `node`, `cluster`, `master`; empty means the first
     /// four: events that are about no job come only if their kind is named.
@@ -64,7 +64,7 @@ impl EventFilter {
 pub struct Event {
     /// Its place; absent for progress and output, which are best effort.
     pub cursor: Option<String>,
-    /// What it is about.
+    /// The event's type.
     pub kind: String,
     /// The job it belongs to.
     pub job: Option<String>,

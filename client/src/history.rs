@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 pub struct HistoryPage {
     /// The records, newest first, as the job file has them.
     pub records: Vec<Value>,
-    /// Where the next page begins; `None` on the last one.
+    /// The cursor of the next page; `None` on the last one.
     pub cursor: Option<String>,
 }
 

@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often the members are asked for: a cluster changes them by hand.
+/// Interval for refreshing the list of nodes. It is long, because membership changes by hand.
 const LEARN_EVERY: Duration = Duration::from_secs(60);
 /// Learned members that are kept: 7 voters and 64 learners are all that a cluster can have.
 const LEARNED_MAX: usize = 71;

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long a look-up may take: a nameserver that is silent, and one that answers late.
+/// The timeout of a lookup. It allows for one dead nameserver and one slow one.
 const LOOK_UP: Duration = Duration::from_secs(11);
 /// The same where it is known to which number the name led last.
 const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);

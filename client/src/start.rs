@@ -6,7 +6,7 @@ use std::time::Duration;
 /// Options of a start. The default runs the job at once and keeps a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StartOptions {
-    /// Why this is done; kept in the record.
+    /// The reason, which the record stores.
     pub reason: Option<String>,
     /// The job is stopped if it has not finished in this time (whole seconds).
     pub deadline: Option<Duration>,

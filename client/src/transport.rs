@@ -47,7 +47,7 @@ pub(crate) struct Request<'a> {
     /// `None` sends a GET.
     pub(crate) body: Option<Vec<u8>>,
     pub(crate) authorization: Option<HeaderValue>,
-    /// How long the answer may take, the connection included.
+    /// The timeout for connecting and for the response together.
     pub(crate) within: Duration,
 }
 

@@ -27,7 +27,7 @@ use tiebeam_proto::jobfile;
 use tiebeam_proto::jobfile::bounds::{self, Bounds};
 use tiebeam_proto::proof::{self, ProofLine};
 
-/// How deep the folders of days lie.
+/// The depth of the directories of days.
 const DEPTH_MAX: usize = 4;
 
 /// Problems that a report lists; it counts them all.
@@ -45,7 +45,7 @@ pub struct FolderProblem {
     pub path: PathBuf,
     /// The line in it, from 1; 0 for the file as a whole.
     pub line: u64,
-    /// What is wrong.
+    /// The fault.
     pub what: String,
 }
 
@@ -59,7 +59,7 @@ impl std::fmt::Display for FolderProblem {
     }
 }
 
-/// What a check found.
+/// The result of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FolderReport {
     /// Lines of `chain.jsonl` files.
@@ -82,7 +82,7 @@ pub struct FolderReport {
     pub computed_head: String,
     /// Job files in which an output, or the whole record, was erased.
     pub erased: u64,
-    /// How many problems there are.
+    /// The number of problems.
     pub problem_count: u64,
     /// The first of them, in the order of the chain.
     pub problems: Vec<FolderProblem>,

@@ -12,13 +12,13 @@ use sha2::{Digest, Sha256};
 /// A SHA-256 as raw bytes.
 pub type Hash = [u8; 32];
 
-/// What stands before the first record.
+/// The hash before the first record.
 pub const GENESIS: Hash = [0; 32];
 
 /// Keeps a record's hash apart from every other use of SHA-256; the number is the chain's format.
 const DOMAIN: &[u8] = b"tiebeam record 1\0";
 
-/// What every hash starts with in its text form.
+/// The prefix of a hash's text form.
 const PREFIX: &str = "sha256:";
 
 /// The hash of a record that follows `previous`.
@@ -58,7 +58,7 @@ fn nibble(digit: u8) -> Option<u8> {
     }
 }
 
-/// How far a chain goes: the newest record's number and hash.
+/// The head of a chain: the newest record's number and hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
     /// The newest record's number; 0 while there is none.

@@ -99,7 +99,7 @@ impl ErrorCode {
     }
 }
 
-/// How the refusal of an unknown name begins.
+/// The prefix of the error for an unknown name.
 const NO_SUCH: &str = "there is no ";
 /// Names that a hint lists.
 const OFFERED_MAX: usize = 24;

@@ -16,12 +16,12 @@ use serde_json::{Map, Number, Value};
 const SECTIONS: [&str; 7] =
     ["parameters", "request", "scheduling", "stages", "commands", "result", "change"];
 
-/// What a job file holds.
+/// The contents of a job file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobFile {
     /// The record, without its link and addenda: what the chain hashed.
     pub record: Value,
-    /// What became known later; each is a record of its own in the chain.
+    /// Facts that were added later. Each is a record of its own in the chain.
     pub addenda: Vec<Value>,
     /// The record's place; absent in the file of a job that is not archived yet.
     pub link: Option<ChainLink>,
@@ -41,8 +41,8 @@ pub enum JobFileError {
     Shape(&'static str),
 }
 
-/// Which part of a record is being written: it decides the order of keys, and which strings may
-/// be times.
+/// The section of a record that is being written. It decides the order of keys, and which strings
+/// may be times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Top,
@@ -56,7 +56,7 @@ enum Part {
     Nodes,
     Chain,
     Addenda,
-    /// What the user or the configuration gave: keys by their bytes, no string is a time.
+    /// Data from the user or the configuration. Keys sort by bytes, and no string is a time.
     Foreign,
 }
 

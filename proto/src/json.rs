@@ -14,7 +14,7 @@ use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// What an object counts among the values.
+/// An object counts as this many values.
 const OBJECT_WEIGHT: usize = 4;
 
 /// About the bytes that a value takes in memory. A short text can hold many values.
@@ -40,7 +40,7 @@ pub fn weight_of_members(members: &Map<String, Value>) -> usize {
 pub struct ParseError {
     /// Offset of the first wrong byte, from the start of the body.
     pub at: usize,
-    /// What is wrong there.
+    /// The fault.
     pub reason: Reason,
 }
 
@@ -169,7 +169,7 @@ impl<'de> Visitor<'de> for Plain {
     }
 }
 
-/// Where the text goes beyond `depth` or [`VALUES_MAX`], and which of them.
+/// The position at which the text exceeds `depth` or [`VALUES_MAX`], and the limit.
 ///
 /// One pass, before anything recurses or is kept. Up to the first error of a malformed text this
 /// sees the same brackets as the parser, and the parser does not go beyond it.

@@ -3,7 +3,7 @@
 /// Digits that numbers are filled up to: those of 64 bits.
 const DIGITS: usize = 20;
 
-/// What to sort a name by.
+/// The sort key of a name.
 pub fn key(name: &str) -> Vec<u8> {
     let mut key = Vec::new();
     for run in name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a job may do (never which stage is its last).
+/// The effects that a job may have. The kind does not decide its last stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -41,7 +41,7 @@ pub enum Outcome {
     Cancelled,
     /// Its deadline passed and nothing of it runs any more.
     Timeout,
-    /// What its plan read changed underneath it.
+    /// A value that the job read was changed meanwhile.
     Conflict,
     /// Whether it took effect cannot be told; the record says what is known.
     Indeterminate,
@@ -132,7 +132,7 @@ pub enum Move {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a job in stage {stage:?} cannot {by:?}")]
 pub struct IllegalMove {
-    /// Where the job is.
+    /// The job's stage.
     pub stage: Stage,
     /// What was asked.
     pub by: Move,

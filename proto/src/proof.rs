@@ -18,7 +18,7 @@ use std::sync::LazyLock;
 /// Keeps a link apart from every other use of SHA-256.
 const DOMAIN: &[u8] = b"tiebeam record 2\0";
 
-/// What can be erased of a command or a result that has a salt, without breaking the chain.
+/// The fields of a salted command or result that can be erased without breaking the chain.
 const ERASABLE: [&str; 6] =
     ["output", "output_sha256", "result_desc", "result_output", "result_warnings", "salt"];
 /// The members of a record that hold such parts, beside the list `commands`.
@@ -79,7 +79,7 @@ fn seal(command: &mut Value) {
     fields.insert(SEAL.to_owned(), Value::String(chain::to_text(&digest)));
 }
 
-/// What binds a record with this digest to everything before it.
+/// The link of a record with this digest to everything before it.
 pub fn link(previous: &Hash, digest: &Hash) -> Hash {
     let mut hash = Sha256::new();
     hash.update(DOMAIN);

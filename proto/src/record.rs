@@ -26,13 +26,13 @@ pub enum Record {
     Audit(AuditRecord),
     /// What happened without a job.
     Event(EventRecord),
-    /// What became known of a job after its record was final.
+    /// A fact that was added after a job's record was final.
     Addendum(AddendumRecord),
     /// The whole configuration at a revision, so that looking back needs few diffs.
     Tree(TreeRecord),
 }
 
-/// Who asked, from where, and how the request looked.
+/// The user, the source and the details of a request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RequestFacts {
     /// Size of the body in bytes.
@@ -82,7 +82,7 @@ pub enum Mode {
     DryRun,
 }
 
-/// What the scheduler noted.
+/// The scheduler's notes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scheduling {
     /// The revision the plan was made against.
@@ -129,7 +129,7 @@ pub struct CommandRecord {
     /// End, by the node's clock.
     #[serde(default)]
     pub ended: Option<Time>,
-    /// How an `indeterminate` or `refused` was established.
+    /// The evidence for an `indeterminate` or `refused` result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evidence: Option<String>,
     /// Nodes that had the whole output as a blob when the command ended; empty if the record has it
@@ -240,7 +240,7 @@ pub struct NodesApplied {
     pub applied: Vec<u32>,
     /// Members that had not, with the reason (`offline` or `lagging`) per node id.
     pub pending: Vec<u32>,
-    /// Why each pending member had not.
+    /// The reason for each pending member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reasons: BTreeMap<String, String>,
 }
@@ -248,7 +248,7 @@ pub struct NodesApplied {
 /// Everything that is kept of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobRecord {
-    /// What it changed, secrets as commitments.
+    /// The changes, with secrets as commitments.
     #[serde(default, skip_serializing_if = "<[Change]>::is_empty")]
     pub change: Arc<[Change]>,
     /// Its commands, in the order of their start.
@@ -264,38 +264,38 @@ pub struct JobRecord {
     /// one entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log: Vec<u64>,
-    /// How it was to run.
+    /// The mode of execution.
     pub mode: Mode,
     /// The job's name.
     pub name: Arc<str>,
     /// Who had applied the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodesApplied>,
-    /// What the salts of the commitments in this record were made from, with the cluster's key;
-    /// absent if there are none.
+    /// The seed of this record's salts, together with the cluster key. Absent if the record has no
+    /// commitments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
-    /// How it ended; absent while it runs.
+    /// The outcome; absent while the job runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
     /// Its parameters, secrets withheld or as commitments.
     pub parameters: Arc<Map<String, Value>>,
-    /// Why, in the caller's words.
+    /// The caller's reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The request that started it.
     pub request: Arc<RequestFacts>,
-    /// What it returned.
+    /// The job's result.
     #[serde(default)]
     pub result: ResultRecord,
-    /// Which right allowed it: `everyone`, `user alice`, `self` or `group exaadm`.
+    /// The right that allowed the job: `everyone`, `user alice`, `self` or `group exaadm`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub right: Option<String>,
-    /// What the scheduler noted.
+    /// The scheduler's notes.
     pub scheduling: Scheduling,
     /// When each stage was reached.
     pub stages: Stages,
-    /// Who started it.
+    /// The user who started the job.
     pub user: Arc<str>,
 }
 
@@ -314,14 +314,14 @@ pub struct AuditRecord {
     /// By how many microseconds that node's clock was ahead of the master's, if that mattered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_us: Option<i64>,
-    /// How many such facts this record stands for.
+    /// The number of facts that this record stands for.
     pub count: u64,
     /// [`FORMAT`].
     pub format: u32,
     /// The entry of the raft log that told it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<u64>,
-    /// What was asked for: a method, a job, an object.
+    /// The requested method, job or object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
     /// From where.
@@ -329,15 +329,15 @@ pub struct AuditRecord {
     pub source: Option<String>,
     /// Time of the first.
     pub time: Time,
-    /// Whom it is about; absent in sums.
+    /// The user; absent in totals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
 }
 
-/// What happened without a job: a new master, a node that stopped, a hand edit.
+/// An event without a job: a new master, a node that stopped, a hand edit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct EventRecord {
-    /// Where a node saw it by itself: the last entry of the raft log that it had applied by then.
+    /// For a node's own observation, the last raft index that it had applied then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
     /// The node that told it.
@@ -345,7 +345,7 @@ pub struct EventRecord {
     /// By how many microseconds that node's clock was ahead of the master's, if that mattered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_us: Option<i64>,
-    /// What happened, in one word: `master`, `stopped`, `silent`, ….
+    /// The event's name: `master`, `stopped`, `silent`, ….
     pub event: String,
     /// [`FORMAT`].
     pub format: u32,

@@ -4,7 +4,7 @@ use crate::outcome::{Outcome, UNFINISHED};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// What `job_result` and `job_exec` return.
+/// The response of `job_result` and `job_exec`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResultObject {
     /// 0 OK … 7 INDETERMINATE; 5 while the job runs.

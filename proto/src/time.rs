@@ -3,7 +3,7 @@
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
-/// Where the numbers of a written time begin, and their digits: year to second, microseconds.
+/// The offset and the width of each number in a time's text, from year to microseconds.
 const NUMBERS: [(usize, usize); 7] = [(0, 4), (5, 2), (8, 2), (11, 2), (14, 2), (17, 2), (20, 6)];
 /// A written time without its numbers.
 const FORM: [u8; 27] = *b"0000-00-00T00:00:00.000000Z";

@@ -54,7 +54,7 @@ pub struct Place {
 pub enum Content {
     /// Null, a boolean, a number or a text.
     Scalar {
-        /// What it means, or why that cannot be kept: whoever wants a text takes it all the same.
+        /// The resolved value, or its error. A string parameter takes the scalar in either case.
         value: Result<Value, String>,
         /// As it was typed, without quotes: `8.10` is the number 8.1.
         text: String,

@@ -24,7 +24,7 @@ pub(super) struct Runs {
 /// A problem with a line: its record, its file and place there, and what is wrong.
 pub(super) type Finding = (u64, PathBuf, u64, String);
 
-/// What all lines together are.
+/// The runs of a chain, joined.
 pub(super) struct Joined {
     /// The first record; 0 without lines.
     pub(super) from: u64,
@@ -32,7 +32,7 @@ pub(super) struct Joined {
     pub(super) to: u64,
     /// The hash of the last record.
     pub(super) head: Hash,
-    /// Where the lines are no chain.
+    /// The breaks in the chain.
     pub(super) findings: Vec<Finding>,
 }
 

@@ -15,19 +15,18 @@ pub const KEPT_MAX: usize = 8;
 pub const DAY_US: u64 = 86_400_000_000;
 /// Time between the end of a request's own time and its expiry: clocks of members differ in speed.
 pub const EXPIRY_MARGIN_US: u64 = 10_000_000;
-/// How long a request may still take a member down after its job has stopped watching.
+/// A request may still take a member down for this long after its job has stopped watching.
 const UNSURE_US: u64 = 900_000_000;
 /// The result of a request of which nothing is known but that it sends nothing any more.
 pub const EXPIRED: &str = "expired";
 /// The key under which a job records the name of the advice that it follows.
 pub const ADVICE_KEY: &str = "advice";
 
-/// What admission found out about a call on devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceScope {
     /// The caller's permits that cover the call.
     pub permits: Vec<u64>,
-    /// What the job does itself; `None` if it only looks, or leaves the acts to its parts.
+    /// The job's own action; `None` if it only reads, or leaves actions to its child jobs.
     pub aim: Option<ActTarget>,
     /// The permit of which an earlier part of the same whole has used this device's use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -47,7 +46,6 @@ pub struct ActTarget {
     pub member: Option<u32>,
 }
 
-/// How a command of an act differs from other commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestPolicy {
     /// Nothing stops the command once it has begun, and after its time it sends nothing.
@@ -71,9 +69,7 @@ pub struct PastAct {
     pub job: Arc<str>,
     /// The job's user.
     pub user: Arc<str>,
-    /// What was done.
     pub aim: ActTarget,
-    /// How the job ended.
     pub outcome: Outcome,
     /// Cluster time of the end.
     pub ended_us: u64,
@@ -131,8 +127,8 @@ impl State {
         self.acts.get(device).map_or(&[], Vec::as_slice)
     }
 
-    /// Why no act on a device may begin now. Acts do not queue: a second cycle would follow the
-    /// first.
+    /// The reason why no action on this device may start now. Actions do not queue, because a
+    /// second power cycle would follow the first.
     pub fn taken(&self, device: &str) -> Option<String> {
         let lock = lock(device);
         let is_live = |job: &Job| !job.has_ended() && !self.deferred.contains(&job.sequence);

@@ -13,7 +13,7 @@ use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
-/// What a call of a job says beside its parameters.
+/// The options of a job call, beside its parameters.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Kwargs {
     /// The job's parameters, not yet checked.
@@ -24,9 +24,8 @@ pub struct Kwargs {
     pub volatile: bool,
     /// The idempotency key.
     pub request_id: Option<String>,
-    /// How long `job_exec` waits, in milliseconds.
+    /// The time that `job_exec` waits, in milliseconds.
     pub wait_ms: Option<u64>,
-    /// Why.
     pub reason: Option<String>,
     /// Seconds from submission to the deadline.
     pub deadline_s: Option<u64>,
@@ -101,7 +100,7 @@ fn is_nothing(value: &Value) -> bool {
     value.is_null() || value.as_array().is_some_and(Vec::is_empty)
 }
 
-/// What a value is that is no text, in a refusal.
+/// Names the type of a value that is no string, for an error.
 const fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::String(_) => "",

@@ -3,7 +3,6 @@
 
 use crate::state::State;
 
-/// What a master knows of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberProgress {
     /// The index that it reported as applied, to this master in its own term; 0 before a report.
@@ -15,9 +14,9 @@ pub struct MemberProgress {
 /// The awaited members of a change, parted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommitStatus {
-    /// Who has applied it, by node id.
+    /// The ids of the nodes that have applied the change.
     pub applied: Vec<u32>,
-    /// Who has not, and why: `offline` or `lagging`.
+    /// The other nodes, each with `offline` or `lagging`.
     pub pending: Vec<(u32, String)>,
 }
 

@@ -91,7 +91,7 @@ impl ParamType {
     }
 }
 
-/// What a record shows of a parameter.
+/// The extent to which a record hides a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Secrecy {
     /// Its value.
@@ -111,11 +111,10 @@ pub struct Param {
     pub kind: ParamType,
     /// Whether it must be given.
     pub mandatory: bool,
-    /// What a record shows of it.
     pub secrecy: Secrecy,
     /// Parameters that may be given in its place.
     pub substitutes: &'static [&'static str],
-    /// What it means.
+    /// The help text.
     pub about: &'static str,
     /// JSON pointers into a map's value, at and below which every scalar is a string.
     pub strings: &'static [&'static str],
@@ -158,7 +157,6 @@ impl Param {
     }
 }
 
-/// How a job is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExecutionMode {
     /// Its function runs before anything is proposed, then everything is one entry.
@@ -183,9 +181,7 @@ pub struct Declaration {
     pub name: &'static str,
     /// Its group in listings.
     pub group: &'static str,
-    /// What it may do.
     pub kind: Kind,
-    /// How it is run.
     pub way: ExecutionMode,
     /// One line.
     pub summary: &'static str,
@@ -203,7 +199,7 @@ pub struct Declaration {
     pub everyone: bool,
     /// Examples: parameter objects as JSON text.
     pub examples: &'static [&'static str],
-    /// What it holds while it runs.
+    /// The locks that the job holds while it runs.
     pub locks: fn(&State, &Params) -> Vec<Lock>,
     /// Seconds from submission to its deadline; `None`: the setting jobs.deadline_s.
     pub deadline_s: Option<u64>,
@@ -211,10 +207,10 @@ pub struct Declaration {
     pub always_recorded: bool,
     /// Names of parameters whose value is secret because of what State says, e.g. a schema.
     pub conceal: fn(&State, &Params) -> Vec<&'static str>,
-    /// What else makes a call ill-formed or forbidden, from its parameters alone.
+    /// Further validation, from the parameters alone.
     pub precheck: fn(&Params) -> Result<(), RpcError>,
-    /// What State says against a call, such as an unknown name. Asked after the caller's rights,
-    /// and not for a repeated `request_id`. State may change before the job runs.
+    /// Validation against State, such as for an unknown name. It runs after authorization, and not
+    /// for a repeated `request_id`. State may change before the job runs.
     pub state_check: fn(&State, Principal<'_>, &Params) -> Result<(), RpcError>,
     /// Of a job that permits may allow: which ones cover a call.
     pub scope: Option<fn(&State, Principal<'_>, &Params) -> DeviceScope>,
@@ -244,7 +240,7 @@ pub fn no_precheck(_: &Params) -> Result<(), RpcError> {
 }
 
 impl Declaration {
-    /// What most declarations have in common: a read job for root and exaadm without parameters.
+    /// The base of most declarations: a read job for root and exaadm without parameters.
     pub const READ: Declaration = Declaration {
         name: "",
         group: "",

@@ -8,7 +8,7 @@ use tiebeam_proto::time::Time;
 
 /// Seconds after `not_before` in which a job may begin, unless the call says otherwise.
 pub const WITHIN_S: u64 = 3600;
-/// How long a job waits for its turn at most: a year.
+/// A job waits for its turn for at most a year.
 pub const TURN_US: u64 = 365 * crate::act::DAY_US;
 /// Deferred jobs of one user. Such jobs stay in State, whose room all users share.
 pub const DEFERRED_MAX: usize = 1000;

@@ -8,7 +8,7 @@ use crate::tree::{Node, Tree, TreeError};
 use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
-/// What leads from `old` to `new`, below `at`, in the order of paths.
+/// The changes from `old` to `new` below `at`, sorted by path.
 pub fn between(old: &Tree, new: &Tree, at: &Path) -> Vec<Change> {
     let mut changes = Vec::new();
     walk(at, old.get(at), new.get(at), &mut changes);

@@ -130,7 +130,7 @@ impl Draft {
         if self.writes.is_empty() {
             return Ok(());
         }
-        // What was set and removed is in the draft's own configuration already.
+        // Sets and removals are already in the draft's own tree.
         let written = self.writes.iter().map(|write| match write {
             Write::Set { path, .. } | Write::Remove { path } => Path::parse(path).ok(),
             _ => None,

@@ -25,11 +25,9 @@ pub enum Effect {
 pub struct Event {
     /// `index` of the entry that made it, and its number within that entry.
     pub cursor: (u64, u32),
-    /// What happened.
     pub what: EventBody,
 }
 
-/// What an event tells.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 pub enum EventBody {
@@ -39,12 +37,12 @@ pub enum EventBody {
         job: Arc<str>,
         /// Its name.
         name: Arc<str>,
-        /// Who started it: the one who may see the event.
+        /// The user who started the job, and who may see the event.
         #[serde(skip)]
         user: Arc<str>,
         /// The stage.
         stage: Stage,
-        /// How it ended, from stage finished on.
+        /// The outcome, from the stage finished on.
         #[serde(skip_serializing_if = "Option::is_none")]
         outcome: Option<Outcome>,
         /// When.
@@ -54,12 +52,10 @@ pub enum EventBody {
     Command {
         /// The job's id.
         job: Arc<str>,
-        /// Who started the job.
         #[serde(skip)]
         user: Arc<str>,
         /// The command's key.
         command: Arc<str>,
-        /// Where it runs.
         node: u32,
         /// `open`, or how it ended.
         result: Arc<str>,
@@ -71,7 +67,6 @@ pub enum EventBody {
         /// `added`, `joined`, `promoted`, `demoted` or `removed`; of what it told of itself,
         /// `clock_suspect`, `clock_trusted` or `hand_edit`.
         change: Arc<str>,
-        /// What else there is to say.
         #[serde(skip_serializing_if = "Option::is_none")]
         detail: Option<Arc<str>>,
     },
@@ -95,7 +90,6 @@ pub enum EventBody {
         revision: u64,
         /// The job that did it.
         job: Arc<str>,
-        /// Who started that job.
         #[serde(skip)]
         user: Arc<str>,
     },
@@ -137,7 +131,7 @@ impl Event {
     }
 }
 
-/// What the proposer of an entry is told once it is applied.
+/// The result that an entry's proposer gets after apply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ApplyResult {
     /// The entry did what it says and there is nothing to tell.

@@ -11,7 +11,7 @@ use tiebeam_proto::Kind;
 use tiebeam_proto::record::{Archived, CommandRecord, Mode};
 use tiebeam_proto::time::Time;
 
-/// What a cluster of node 11 begins with.
+/// The initial values of a cluster with node 11.
 pub fn genesis() -> Genesis {
     Genesis {
         cluster_id: "c".into(),

@@ -11,7 +11,6 @@ use tiebeam_proto::time::Time;
 /// Index and term of the synthetic snapshot that a cluster begins with.
 pub const GENESIS: (u64, u64) = (1, 1);
 
-/// What `init` knows.
 #[derive(Clone, Debug)]
 pub struct Genesis {
     /// The cluster's id, made at random.

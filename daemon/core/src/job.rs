@@ -19,13 +19,11 @@ pub const DERIVED_US: u64 = 600 * 1_000_000;
 pub struct Job {
     /// The number behind the dot of its id.
     pub sequence: u64,
-    /// What will be archived.
+    /// The record so far, which is archived at the end.
     pub record: Arc<JobRecord>,
-    /// Where it is.
     pub stage: Stage,
-    /// Who may do it.
     pub needs: Arc<RequiredRights>,
-    /// What it holds, or waits for.
+    /// The locks that the job holds or waits for.
     pub locks: Arc<[Lock]>,
     /// Its parameters for the job function, sealed; only on the long path.
     pub inputs: Option<String>,
@@ -35,7 +33,7 @@ pub struct Job {
     pub deadline_us: u64,
     /// Log index of its change.
     pub change_index: Option<u64>,
-    /// Who asked for it to stop.
+    /// The user who cancelled the job.
     pub cancel: Option<String>,
     /// Its commands that have an intent, in the order of their intents.
     pub commands: Vec<Command>,
@@ -58,7 +56,7 @@ pub struct Command {
     pub node: u32,
     /// Keyed digest of its arguments, hex.
     pub digest: String,
-    /// What is to be run, sealed.
+    /// The command's specification, encrypted.
     pub spec: String,
     /// Cluster time of its deadline.
     pub deadline_us: u64,
@@ -69,12 +67,10 @@ pub struct Command {
     /// Whether its node was removed before its end was known.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    /// What is special about a command of an act.
     #[serde(default, skip_serializing_if = "RequestPolicy::are_usual")]
     pub terms: RequestPolicy,
 }
 
-/// Why a job's function cannot have a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandRefusal {
     /// Its node was offline for as long as it was waited for: the command never began.

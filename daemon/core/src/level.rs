@@ -50,7 +50,7 @@ impl State {
         levels.min().filter(|level| *level > self.feature_level)
     }
 
-    /// What a job still holds of its locks while it is not known how its commands on `nodes` ended.
+    /// The locks that a job keeps while the results of its commands on `nodes` are unknown.
     pub(crate) fn locks_of_doubt(&self, locks: &[Lock], nodes: &[u32]) -> Vec<Lock> {
         if self.feature_level < PER_NODE {
             return locks.to_vec();

@@ -10,10 +10,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// What the paths of locks on services begin with; a unit follows, and perhaps a node.
+/// The prefix of locks on services. A unit follows, and perhaps a node.
 const SERVICES: &str = "services/";
 
-/// How a job uses a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Access {
@@ -26,9 +25,8 @@ pub enum Access {
 /// One lock that a job asks for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Lock {
-    /// How.
     pub access: Access,
-    /// What: a path; empty means everything and is shown as `*`.
+    /// The locked path. An empty one means everything, and is shown as `*`.
     pub path: Arc<str>,
 }
 
@@ -58,8 +56,8 @@ impl Lock {
         }
     }
 
-    /// What this lock still holds if all that it is needed for are these nodes: of a service, the
-    /// part of each node; any other lock stays whole.
+    /// Narrows this lock to these nodes. A service's lock becomes one for each node, and any other
+    /// lock stays as it is.
     pub fn on_nodes(&self, nodes: &[u32]) -> Vec<Lock> {
         let Some(service) = self.path.strip_prefix(SERVICES) else { return vec![self.clone()] };
         let of =
@@ -82,7 +80,7 @@ impl fmt::Display for Lock {
     }
 }
 
-/// How often a path is held: readers and writers.
+/// The numbers of readers and writers of a path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Holders {
     readers: u32,

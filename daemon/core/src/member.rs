@@ -54,7 +54,7 @@ pub enum MemberChange {
     },
 }
 
-/// What the master notes of a member without a job.
+/// A step in a member's life that the master proposes without a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum MemberStep {
@@ -85,7 +85,7 @@ pub enum MemberStep {
 pub struct JoinToken {
     /// Hex SHA-256 of the token's secret.
     pub hash: String,
-    /// Who issued it: the join is a job of this user.
+    /// The user who issued the token. The join runs as this user's job.
     pub issuer: String,
     /// The role that the node gets; `None` for what the cluster's size suggests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -152,7 +152,7 @@ impl RaftId {
         u32::try_from(self.0 >> 16).unwrap_or(u32::MAX)
     }
 
-    /// Which of the node's memberships it is.
+    /// The number of this membership among those of its node id.
     pub fn incarnation(self) -> u16 {
         (self.0 & 0xFFFF) as u16
     }

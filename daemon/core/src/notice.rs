@@ -59,7 +59,6 @@ impl Notice {
     }
 }
 
-/// What is kept of a node's wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockNote {
     /// By how many seconds the node told that it is off, while it is suspect.

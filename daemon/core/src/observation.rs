@@ -31,12 +31,10 @@ pub struct ObservationRow {
     pub number: u64,
     /// The last entry of the raft log that the node had applied by then.
     pub after: u64,
-    /// What it saw.
     #[serde(flatten)]
     pub fact: Observation,
 }
 
-/// What a node sees.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Observation {
@@ -49,7 +47,7 @@ pub enum Observation {
 /// An event as the node saw it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ObservedEvent {
-    /// What happened, in one word.
+    /// The event's name, in one word.
     pub event: String,
     /// The node that it is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,17 +55,17 @@ pub struct ObservedEvent {
     /// Another node that has to do with it: of a new master, the one before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<u32>,
-    /// What tells it from others of its kind, for programs.
+    /// A machine-readable detail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// What else there is to say.
+    /// A detail for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
     /// When, by the node's clock.
     pub time: Time,
 }
 
-/// How far a node has told its rows.
+/// The last observation of a node that State has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservationCursor {
     /// The file's name.

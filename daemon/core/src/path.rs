@@ -34,7 +34,6 @@ pub(crate) fn is_readable(value: &Value, levels: usize) -> bool {
 #[serde(transparent)]
 pub struct Path(String);
 
-/// Why a text is no path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
     /// It is longer than [`PATH_BYTES_MAX`].
@@ -136,7 +135,7 @@ impl Path {
         self.0.split('/').filter(|name| !name.is_empty()).map(unescape)
     }
 
-    /// How many names the path has.
+    /// The number of names in the path.
     pub fn depth(&self) -> usize {
         if self.0.is_empty() { 0 } else { self.0.split('/').count() }
     }

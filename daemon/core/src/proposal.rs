@@ -29,7 +29,6 @@ use tiebeam_proto::{
 /// First byte of every encoded proposal.
 pub const FORMAT: u8 = 1;
 
-/// What every entry carries beside its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The proposer's wall clock, for display.
@@ -45,11 +44,10 @@ pub struct Header {
 pub struct Proposal {
     /// Time and proposer.
     pub header: Header,
-    /// What is proposed.
     pub body: Body,
 }
 
-/// Who may do it, as the declaration said when the job was submitted.
+/// The rights that the declaration required when the job was submitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequiredRights {
     /// Users by name.
@@ -83,23 +81,19 @@ pub struct RequestKey {
 pub struct Submission {
     /// The job's name.
     pub name: Arc<str>,
-    /// What such a job may do.
     pub kind: Kind,
-    /// Who asks.
     pub user: Arc<str>,
     /// The revision of the user's entry when the call was admitted. Not at the login: the second
     /// call of a multicall that changes the caller's own entry would be declined then.
     pub credential_revision: u64,
-    /// Why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// How it is to run.
     #[serde(default)]
     pub mode: Mode,
     /// The parameters as the record shows them.
     pub parameters: Arc<Map<String, Value>>,
-    /// What the salts of commitments were made from. Not the job's id: that is given in apply,
-    /// after the commitments were made.
+    /// The seed of the commitments' salts. The job's id cannot serve, because apply assigns it
+    /// later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
     /// The parameters as the job gets them, sealed; only on the long path.
@@ -110,9 +104,8 @@ pub struct Submission {
     /// The idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_key: Option<RequestKey>,
-    /// Who may do it.
     pub needs: Arc<RequiredRights>,
-    /// What it holds while it runs.
+    /// The locks that the job holds while it runs.
     pub locks: Arc<[Lock]>,
     /// The master that took it.
     pub master: u32,
@@ -141,20 +134,11 @@ pub struct Read {
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Write {
     /// Puts a value into the configuration.
-    Set {
-        /// Where.
-        path: String,
-        /// What.
-        value: Value,
-    },
+    Set { path: String, value: Value },
     /// Takes a path out of the configuration.
-    Remove {
-        /// Where.
-        path: String,
-    },
+    Remove { path: String },
     /// Sets a user's password hash or one-time secret.
     Credential {
-        /// Whose.
         user: String,
         /// The PHC string; `None` leaves the user without a password.
         hash: Option<String>,
@@ -163,15 +147,12 @@ pub enum Write {
         one_time: Option<(String, u64)>,
     },
     /// Forgets a user's password.
-    CredentialRemove {
-        /// Whose.
-        user: String,
-    },
+    CredentialRemove { user: String },
     /// Keeps a token with which a node may join.
     JoinToken {
         /// Its id.
         id: String,
-        /// What is kept of it. `expires_us` is how long it is good, in microseconds.
+        /// The stored token. `expires_us` is its lifetime in microseconds.
         token: JoinToken,
     },
     /// Binds a token to the node that was added by it.
@@ -197,7 +178,6 @@ pub enum Write {
     Permit {
         /// Its number.
         id: u64,
-        /// What it allows.
         permit: Box<Permit>,
     },
     /// Ends a permit.
@@ -212,9 +192,8 @@ pub enum Write {
 pub struct DerivedSecretRef {
     /// Key of the output object that holds it.
     pub field: String,
-    /// What it is for.
     pub purpose: String,
-    /// Whom or what it is about.
+    /// The user or node for which the secret is derived.
     pub subject: String,
     /// The nonce it was derived with.
     pub nonce: String,
@@ -224,13 +203,13 @@ pub struct DerivedSecretRef {
 }
 
 impl DerivedSecretRef {
-    /// What the output shows the caller, once the secret is derived again.
+    /// The value that the caller sees in the output, given the derived secret.
     pub fn shown(&self, secret: &str) -> String {
         self.form.as_ref().map_or_else(|| secret.to_owned(), |form| form.replace("{}", secret))
     }
 }
 
-/// What a job function decided.
+/// The result of a job function: its reads, writes and output.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     /// The revision it looked at.
@@ -238,15 +217,13 @@ pub struct Plan {
     /// Every path it looked at.
     #[serde(default)]
     pub reads: Vec<Read>,
-    /// What it changes; empty unless the outcome is ok.
+    /// The writes; empty unless the outcome is ok.
     #[serde(default)]
     pub writes: Vec<Write>,
-    /// How it ended.
     pub outcome: Outcome,
     /// The text of every outcome but ok.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// What it returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Arc<Value>>,
     /// Warnings.
@@ -289,9 +266,7 @@ impl Plan {
 /// A job that is done in one entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunOnce {
-    /// What was asked.
     pub submission: Submission,
-    /// What it decided.
     pub plan: Plan,
     /// When each stage was reached.
     pub times: Stages,
@@ -308,18 +283,16 @@ pub struct Intent {
     pub node: u32,
     /// Keyed digest of the arguments, hex.
     pub digest: String,
-    /// What is to be run, sealed.
+    /// The command's specification, encrypted.
     pub spec: String,
     /// Microseconds of cluster time it may take.
     pub deadline_us: u64,
     /// When it was decided.
     pub time: Time,
-    /// What is special about a command of an act.
     #[serde(default, skip_serializing_if = "RequestPolicy::are_usual")]
     pub terms: RequestPolicy,
 }
 
-/// What became of a command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CommandEnded {
     /// The job's sequence number.
@@ -335,7 +308,6 @@ pub struct CommandEnded {
 pub struct Finish {
     /// The job's sequence number.
     pub job: u64,
-    /// What it decided.
     pub plan: Plan,
     /// When the plan began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -351,16 +323,15 @@ pub struct Committed {
     pub jobs: Vec<u64>,
     /// When the awaited members had applied, or the wait ended.
     pub time: Time,
-    /// Who had applied.
     pub applied: Vec<u32>,
-    /// Who had not, and why.
+    /// The nodes that had not applied the change, each with its reason.
     #[serde(default)]
     pub pending: Vec<(u32, String)>,
 }
 
 macro_rules! bodies {
     ($($(#[$doc:meta])* $name:ident($inner:ty) = $number:literal,)*) => {
-        /// What is proposed. The numbers are on disk for ever.
+        /// The body of a proposal. The numbers are a stored format.
         #[derive(Clone, Debug, PartialEq)]
         pub enum Body { $($(#[$doc])* $name($inner),)* }
 
@@ -414,7 +385,7 @@ bodies! {
     Cut(TruncateHistory) = 12,
     /// A job function asked for a value that is not a function of its inputs.
     Recorded(RecordedValue) = 13,
-    /// What the master notes of a member.
+    /// A step in a member's life.
     Member(MemberStep) = 14,
     /// An entry that could not be applied, and was taken out by hand on all members.
     Skipped(Skipped) = 15,
@@ -422,9 +393,9 @@ bodies! {
     Raise(RaiseLevel) = 16,
     /// A step of the rotation of the cluster key.
     Key(KeyStep) = 17,
-    /// What a node tells of itself without a job.
+    /// A node's status notice.
     Notice(Notice) = 18,
-    /// What a node saw by itself.
+    /// A node's observations.
     Told(ObservationBatch) = 19,
     /// The time of a request to a device is over.
     Expire(Expire) = 20,
@@ -468,7 +439,6 @@ pub struct Schedule {
 pub struct Cancel {
     /// The job's sequence number.
     pub job: u64,
-    /// Who wants it.
     pub user: String,
     /// When.
     pub time: Time,
@@ -492,7 +462,6 @@ pub struct Revoke {
 /// A better hash of the same password.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Rehash {
-    /// Whose.
     pub user: String,
     /// The hash that was verified.
     pub old: String,
@@ -500,8 +469,8 @@ pub struct Rehash {
     pub new: String,
 }
 
-/// What is given up of the history: everything below a floor, reads below another index. An index
-/// that is not above the one of State changes nothing.
+/// Drops all records below a floor, and reads below another index. An index that is not above
+/// State's changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TruncateHistory {
     /// The lowest chain index that is kept.
@@ -518,9 +487,8 @@ pub struct TruncateHistory {
     pub reads_below: u64,
 }
 
-/// What stands in the place of an entry that could not be applied: `tiebeamd recover --skip-entry`
-/// writes it into every member's log, made from the old entry alone, so that it is the same
-/// everywhere.
+/// Replaces an entry that cannot be applied. `tiebeamd recover --skip-entry` derives it from the
+/// old entry alone, so it is the same in every member's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Skipped {
     /// Number of the proposal that stood there; 0 if it could not be read.
@@ -562,13 +530,12 @@ pub enum KeyStep {
 pub struct RecordedValue {
     /// The job's sequence number.
     pub job: u64,
-    /// What was asked for.
+    /// The key of the recorded value.
     pub key: String,
     /// The answer.
     pub value: Value,
 }
 
-/// Why bytes are no proposal.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes end early.
@@ -633,7 +600,7 @@ impl Proposal {
         out
     }
 
-    /// What is to stand in the place of an entry that cannot be applied.
+    /// The replacement for an entry that cannot be applied.
     pub fn in_place_of(old: &[u8]) -> Proposal {
         let head = old.first_chunk::<HEAD>().filter(|head| head[0] == FORMAT).map(read_head);
         let unreadable = Header { wall: Time(0), elapsed_us: 0, proposer: 0 };

@@ -35,7 +35,6 @@ pub struct RequestIds {
     pub dropped_early: u64,
 }
 
-/// What a key tells about a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// It is not known.
@@ -47,7 +46,7 @@ pub enum Lookup {
 }
 
 impl RequestIds {
-    /// What is known of `user`'s key.
+    /// Looks up `user`'s key.
     pub fn look_up(&self, user: &str, key: &RequestKey) -> Lookup {
         match self.used.get(slot(user, &key.key).as_str()) {
             Some(used) if used.digest == key.digest => Lookup::Same(used.job.clone()),
@@ -95,7 +94,7 @@ impl RequestIds {
         }
     }
 
-    /// How many keys are kept.
+    /// The number of stored keys.
     pub fn len(&self) -> usize {
         self.used.len()
     }

@@ -8,7 +8,7 @@ use crate::state::State;
 /// it are looked at once those before it have moved.
 pub const SCANNED_MAX: usize = 1_000;
 
-/// What is to be done, as a function of State.
+/// The work that is due, as a function of State.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Due {
     /// Waiting jobs that may be scheduled, in order.
@@ -27,7 +27,7 @@ impl State {
         self.waiting.iter().filter(late).take(SCANNED_MAX).copied().collect()
     }
 
-    /// What is to be done now.
+    /// The work that is due now.
     pub fn due(&self) -> Due {
         let mut due = Due {
             run: self.running.iter().copied().collect(),

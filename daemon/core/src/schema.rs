@@ -27,13 +27,11 @@ pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
     ("auditor", 489),
 ];
 
-/// Why a configuration is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {why}")]
 pub struct Violation {
-    /// Where.
     pub at: String,
-    /// What is wrong and what would be right.
+    /// The fault, and the valid form.
     pub why: String,
 }
 
@@ -269,7 +267,7 @@ pub fn check_secret(tree: &Tree, place: &Path, secret: &Value) -> Result<(), Vio
     Ok(())
 }
 
-/// Where `schema`, registered for `covered`, marks `place` as secret: a pointer into it.
+/// The JSON pointer at which `schema`, registered for `covered`, marks `place` as secret.
 fn mark_of(schema: &Value, covered: &Path, place: &Path) -> Option<String> {
     let (mut part, mut pointer) = (schema, String::new());
     for name in place.names().skip(covered.depth()) {

@@ -6,7 +6,6 @@ use crate::path::{Path, path};
 use crate::tree::Tree;
 use serde_json::{Value, json};
 
-/// What a setting's value may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingType {
     /// An integer within bounds, both included.
@@ -22,11 +21,9 @@ pub struct Setting {
     pub section: &'static str,
     /// Its name in the section.
     pub key: &'static str,
-    /// What it may be.
     pub kind: SettingType,
-    /// What it is while nobody set it, as JSON text.
+    /// The default, as JSON text.
     pub default: &'static str,
-    /// What it does.
     pub about: &'static str,
 }
 
@@ -90,7 +87,6 @@ pub const SETTINGS: [Setting; 8] = [
     },
 ];
 
-/// Why a setting is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingError {
     /// There is no such setting.
@@ -110,7 +106,7 @@ impl Setting {
             .ok_or_else(|| SettingError::Unknown(format!("{section}.{key}")))
     }
 
-    /// Where the configuration holds it.
+    /// The setting's path in the configuration.
     pub fn path(&self) -> Path {
         match self.section {
             "ssl" => path(&["ssl", self.key]),
@@ -128,7 +124,7 @@ impl Setting {
         config.value(&self.path()).unwrap_or_else(|| self.default_value())
     }
 
-    /// What its value may be, in words.
+    /// The allowed values, in words.
     pub fn allowed(&self) -> String {
         match self.kind {
             SettingType::Int(least, most) => format!("an integer from {least} to {most}"),
@@ -156,7 +152,7 @@ impl Setting {
         if fits { Ok(()) } else { Err(SettingError::Value(name(), self.allowed())) }
     }
 
-    /// What `settings_list` shows of it.
+    /// The setting's row in `settings_list`.
     pub fn describe(&self, config: &Tree) -> Value {
         json!({
             "value": self.value_in(config),

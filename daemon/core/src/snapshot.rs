@@ -7,7 +7,6 @@ use crate::state::{FEATURE_LEVEL, FORMAT, State};
 
 const MAGIC: &str = "tiebeam state ";
 
-/// Why bytes are no State.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The header is missing.

@@ -25,7 +25,7 @@ pub const FORMAT: u32 = 1;
 /// The newest feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = crate::level::SUPPORTED;
 
-/// Who the cluster is.
+/// The cluster's identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     /// Made at `init`, for ever.
@@ -96,7 +96,7 @@ impl Credential {
     }
 }
 
-/// Where the history stands.
+/// The head and the floor of the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
     /// Index of the newest record; 0 before the first.
@@ -118,12 +118,12 @@ pub struct Chain {
     pub proof: ProofChain,
 }
 
-/// Where the second chain stands, of which every link can be computed ([`tiebeam_proto::proof`]).
+/// The head of the second chain, whose every link can be recomputed ([`tiebeam_proto::proof`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProofChain {
     /// The first record whose link can be computed; 0 while there is no second chain.
     pub first: u64,
-    /// What that link follows.
+    /// The hash that the first link follows.
     pub begin: Hash,
     /// The link of the newest record.
     pub head: Hash,
@@ -150,7 +150,7 @@ pub struct ReadMark {
 pub struct InDoubtLocks {
     /// The job's id.
     pub job: String,
-    /// What it still holds; empty if the job had no locks: then only its late evidence is due.
+    /// The locks that are still held. If there are none, only the late result is awaited.
     pub locks: Vec<Lock>,
     /// Keys of the commands whose end is not known.
     pub commands: Vec<(String, u32)>,
@@ -170,9 +170,8 @@ pub struct InDoubtLocks {
 pub struct State {
     /// [`FORMAT`] of the writer.
     pub format: u32,
-    /// What apply may do; raised by an entry only.
+    /// The level whose rules apply uses. Only an entry raises it.
     pub feature_level: u32,
-    /// Who the cluster is.
     pub cluster: Cluster,
     /// Index of the last applied entry.
     pub applied: u64,
@@ -197,13 +196,13 @@ pub struct State {
     /// [`State::feature_level`].
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub supported: OrdMap<u64, u32>,
-    /// Which cluster key is the newest; never the key.
+    /// Identifies the newest cluster key, and never holds the key.
     #[serde(default, skip_serializing_if = "SharedKey::is_first")]
     pub shared_key: SharedKey,
-    /// What is known of wall clocks that are not simply right, by node.
+    /// Suspect and accepted wall clocks, by node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub clocks: OrdMap<u32, crate::notice::ClockNote>,
-    /// How far members have told what they saw, by node.
+    /// Each node's last observation that was applied.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub told: OrdMap<u32, crate::observation::ObservationCursor>,
     /// Tokens with which nodes may join, by id.
@@ -239,9 +238,9 @@ pub struct State {
     pub uncommitted: OrdSet<u64>,
     /// The number of the last job.
     pub last_job: u64,
-    /// What waiting jobs ask for and running jobs hold.
+    /// The locks of waiting and running jobs.
     pub locks_waiting: LockSet,
-    /// What running jobs and doubts hold.
+    /// The locks of running jobs, and those in doubt.
     pub locks_held: LockSet,
     /// Locks in doubt by sequence number.
     pub doubts: OrdMap<u64, InDoubtLocks>,
@@ -249,14 +248,13 @@ pub struct State {
     pub requests: RequestIds,
     /// Secrets in results that may be derived again, until that cluster time.
     pub derived: OrdMap<u64, (u64, Vec<crate::proposal::DerivedSecretRef>)>,
-    /// Where the history stands.
     pub chain: Chain,
     /// By the newest record's index of their moment; those below `chain.reads_below` are gone.
     #[serde(default)]
     pub read_marks: OrdMap<u64, ReadMark>,
 }
 
-/// Why a caller may.
+/// The rule that allows a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessRule<'a> {
     /// Every user may.
@@ -296,7 +294,6 @@ impl fmt::Display for AccessRule<'_> {
     }
 }
 
-/// Why a caller may not.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// The user is gone.
@@ -311,9 +308,8 @@ pub enum Denied {
     /// No rule allows it.
     #[error("{user} may not do this: allowed are {allowed}")]
     NotAllowed {
-        /// Who asked.
         user: String,
-        /// Who may.
+        /// The users and groups that are allowed.
         allowed: String,
     },
 }

@@ -225,7 +225,7 @@ impl MapNode {
         }
     }
 
-    /// How many children there are.
+    /// The number of children.
     pub fn len(&self) -> usize {
         match &self.children {
             Children::Narrow(children) => children.len(),
@@ -490,7 +490,7 @@ fn build(
     old: Option<&Arc<Node>>,
     revision: u64,
 ) -> Result<Arc<Node>, TreeError> {
-    // What is in a list counts, too: a snapshot that is nested too deep cannot be read back.
+    // Nesting inside a list counts too, because a snapshot that is too deep cannot be read back.
     let in_list = |levels| value.is_array() && !is_readable(value, levels);
     if CONFIG_LIMITS.2.checked_sub(depth).is_none_or(in_list) {
         return Err(TreeError::TooDeep(at.clone()));
@@ -551,7 +551,7 @@ fn replace(
     Ok(Arc::new(Node::Map(map.with(first, below, revision))))
 }
 
-/// How a node is written into a snapshot: with its revisions, which users' values do not carry.
+/// A node's form in a snapshot. Unlike a user's value, it has revisions.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Stored {

@@ -31,14 +31,12 @@ pub struct Act {
     pub target: ProbeTarget,
     /// The credentials that the step needs.
     pub logins: DeviceCredentials,
-    /// What is to be done.
     pub to: DeviceRequest,
-    /// What the acting member's settings say of a program; added on that member.
+    /// The acting node's permission to run a program. That node adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grant: Option<Result<Grant, String>>,
 }
 
-/// What one process does.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeviceRequest {
@@ -80,7 +78,6 @@ pub enum Update {
 /// A file for a BMC that does not fetch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
-    /// What is sent.
     pub file: ImageFile,
     /// The path of the item that the file is for.
     pub item: String,
@@ -135,11 +132,11 @@ pub enum DrainRequest {
     Resume,
 }
 
-/// What the reasons of Tiebeam's drains begin with; the job's id follows.
+/// The prefix of Tiebeam's drain reasons. The job's id follows.
 pub const DRAIN_MARK: &str = "tiebeam job ";
 /// Slurm's reason for a silent node. Slurm may lift this one by itself, so it is no drain.
 pub const NOT_RESPONDING: &str = "Not responding";
-/// What the output of a change begins with that has left somebody else's reason alone.
+/// The prefix of the output when somebody else's drain reason was left unchanged.
 pub const REASON_KEPT: &str = "Slurm keeps its reason: ";
 
 /// A request to a BMC.

@@ -48,8 +48,8 @@ impl Rule {
         Ok(Rule { name: name.to_owned(), filter, ..rule })
     }
 
-    /// How many of the acts that followed this rule worked, and how many there were. `devices` has
-    /// the last acts of each device.
+    /// Counts the actions that followed this rule, and those that worked. `devices` has each
+    /// device's last actions.
     pub fn record<'a>(&self, devices: impl Iterator<Item = &'a [PastAct]>) -> (usize, usize) {
         let (mut worked, mut all) = (0, 0);
         for acts in devices {

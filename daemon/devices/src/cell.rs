@@ -9,7 +9,6 @@ const TEXT_CHARS_MAX: usize = 500;
 /// A value, null where the check does not apply, or the reason why there is no value.
 pub type Cell = Result<Value, CheckFailure>;
 
-/// How a check went wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CheckFailureKind {

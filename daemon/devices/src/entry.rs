@@ -87,7 +87,6 @@ pub struct SshEntry {
     pub credential: Option<String>,
 }
 
-/// What a BMC speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
@@ -116,7 +115,7 @@ impl Protocol {
     }
 }
 
-/// What `device_trust` noted of the way to a device.
+/// The keys that `device_trust` pinned for a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pins {
@@ -130,7 +129,7 @@ pub struct Pins {
     pub ssh: Option<String>,
 }
 
-/// Which machine a BMC says that it manages.
+/// The machine that a BMC claims to manage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MachineIdentity {
@@ -181,7 +180,6 @@ fn is_placeholder(fact: &str) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Bmc {
-    /// What the BMC speaks.
     pub kind: Protocol,
     /// Always with a port.
     pub address: Address,
@@ -214,7 +212,6 @@ pub struct Ssh {
     pub boot_id: Vec<String>,
 }
 
-/// What the probe has to know of a device.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProbeTarget {

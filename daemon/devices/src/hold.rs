@@ -14,7 +14,7 @@ pub struct Hold {
     /// The job whose parts alone may act.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
-    /// What `device_return` takes back. Noted before it is done.
+    /// The steps that `device_return` undoes. Each is recorded before it is done.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub undo: BTreeSet<Undo>,
     /// `up`, `on` or `off`: what `device_return` waits for.

@@ -10,7 +10,6 @@ use serde_json::Value;
 /// The checks that make a sight.
 pub const CHECKS: [Check; 4] = [Check::State, Check::Power, Check::Ssh, Check::Boot];
 
-/// What one look showed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MachineStatus {
     /// `None` if no member could look.

@@ -67,9 +67,7 @@ pub struct PowerFeed {
     pub address: Address,
     /// The name of the write community.
     pub credential: String,
-    /// What is written.
     pub control: Switch,
-    /// What is read.
     pub status: Switch,
 }
 

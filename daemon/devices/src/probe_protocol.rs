@@ -51,7 +51,6 @@ pub type DeviceCredentials = BTreeMap<String, DeviceCredential>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Survey {
-    /// What is to be found out.
     pub question: SurveyKind,
     /// The devices, each with its checks.
     pub targets: Vec<(ProbeTarget, Vec<Check>)>,
@@ -68,16 +67,15 @@ pub struct Survey {
     pub counts_jobs: bool,
 }
 
-/// What a survey is to find out.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SurveyKind {
     /// The cells of the checks.
     #[default]
     Checks,
-    /// What Slurm says of all its nodes; there are no targets.
+    /// Slurm's status of all its nodes. The survey has no targets.
     Slurm,
-    /// Which machine answers at the BMC, its power, and the IP addresses of the device.
+    /// The machine's identity and power by its BMC, and the device's IP addresses.
     Machine,
     /// The keys that have no pin yet, and the machine.
     Trust,
@@ -96,7 +94,7 @@ impl SurveyKind {
     }
 }
 
-/// How a member lets a site's program run.
+/// A node's permission to run a site's program.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Grant {
@@ -121,7 +119,6 @@ pub struct ProbeRequest {
 /// Findings by device, or why there are none.
 pub type SurveyResult = Result<BTreeMap<String, DeviceReport>, CheckFailure>;
 
-/// What a survey found of one device.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceReport {
@@ -157,7 +154,7 @@ impl DeviceReport {
         }
     }
 
-    /// Why cells have no value.
+    /// The failures of checks that gave no value.
     pub fn misses(&self) -> impl Iterator<Item = &CheckFailure> {
         self.cells.values().filter_map(|cell| cell.as_ref().err())
     }
@@ -174,7 +171,6 @@ impl DeviceReport {
 pub struct System {
     /// Its id in Redfish; the enclosure of a controller without systems has none.
     pub system: Option<String>,
-    /// Which machine it is.
     #[serde(flatten)]
     pub is: MachineIdentity,
     /// `on`, `off`, or the BMC's own word.

@@ -14,7 +14,6 @@ const DETAILS_MAX: usize = 32;
 pub struct Program {
     /// The program and its arguments, with placeholders.
     pub argv: Vec<String>,
-    /// Where the program runs.
     pub on: RunOn,
     /// The form of its output.
     pub reads: OutputFormat,
@@ -30,7 +29,6 @@ pub struct Program {
     pub rekeys: bool,
 }
 
-/// Where a program runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RunOn {

@@ -9,7 +9,7 @@ const SILENT_POLLS: u32 = 3;
 /// Seconds that those looks must span: a switch or a busy machine drops a few packets.
 const SILENT_S: u64 = 10;
 
-/// How the watch after a request ended. Jobs record verdicts, so the names are a format.
+/// The outcome of watching a restart. Jobs record it, so the names are a stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestartOutcome {
@@ -62,7 +62,7 @@ impl<'a> RestartWatch<'a> {
         // The same boot id outweighs any silence: only the network was away.
         let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
         let (down_s, up_s) = (self.device.entry.down_s(), self.device.entry.up_s());
-        // Where the login is gone, the machine is on its way, and another rung would disturb it.
+        // If ssh is gone, the machine is restarting, and the next step would disturb it.
         let is_under_way = was_down || !self.is_alive(seen);
         let is_dark = seen.power.is_err() && !seen.answers();
         match () {

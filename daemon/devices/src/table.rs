@@ -14,7 +14,6 @@ use tiebeam_proto::{RpcError, natural, rows};
 /// Checks that one call may name: each is work for every device.
 const CHECKS_MAX: usize = 64;
 
-/// What a call wants to see.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
     words: Vec<CheckSelector>,

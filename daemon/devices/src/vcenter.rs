@@ -37,7 +37,7 @@ pub struct Host {
     pub entering: Option<String>,
     /// That task's progress, in percent.
     pub progress: Option<u8>,
-    /// Why the newest task into that mode, or out of it, failed.
+    /// The error of the newest task that entered or left maintenance mode.
     pub failure: Option<String>,
 }
 

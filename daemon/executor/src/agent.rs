@@ -13,17 +13,17 @@ use tiebeam_core::State;
 use tiebeam_core::job::Command;
 use tiebeam_core::proposal::CommandEnded;
 
-/// How long a report waits before it is made again while there is no master, in microseconds.
+/// Delay before a report is repeated while there is no master, in microseconds.
 pub const REPORT_AGAIN_US: u64 = 500_000;
-/// How long a doubt waits before it is looked at again, in microseconds.
+/// Delay before a command in doubt is checked again, in microseconds.
 const DOUBT_AGAIN_US: u64 = 5_000_000;
-/// Why a command is fenced that was under way.
+/// The reason that a fenced command gets.
 const STOPPED: &str = "the job was stopped";
 
 /// A command, by job and key.
 pub type CommandId = (u64, String);
 
-/// Which commands this node tends.
+/// The commands that this node tracks.
 #[derive(Clone, Debug, Default)]
 pub struct Agent<F = NoFaults> {
     faults: F,
@@ -94,7 +94,6 @@ impl<F: Faults> Agent<F> {
     }
 }
 
-/// Where the tending of a command is.
 #[derive(Clone, Debug)]
 enum Stage {
     Ask,
@@ -112,7 +111,6 @@ enum Stage {
     Over,
 }
 
-/// What is to be done for a command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AgentAction {
     /// Look where it is: [`ActionResult::Where`], or [`ActionResult::Failed`].
@@ -134,7 +132,6 @@ pub enum AgentAction {
     Leave,
 }
 
-/// What came of it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ActionResult {
     /// It is there.
@@ -191,7 +188,7 @@ impl<F: Faults> CommandTracker<F> {
         self.command.as_ref()
     }
 
-    /// What is to be done now.
+    /// The next action for the command.
     pub fn next(&self, state: &State) -> AgentAction {
         match &self.stage {
             Stage::Ask => AgentAction::Ask,
@@ -217,7 +214,7 @@ impl<F: Faults> CommandTracker<F> {
         }
     }
 
-    /// What came of the last [`CommandTracker::next`].
+    /// Takes the result of the last [`CommandTracker::next`].
     pub fn on_result(&mut self, saw: ActionResult) {
         let none = |result, evidence| Box::new(CommandEnd::without_run(result, evidence));
         let stage = std::mem::replace(&mut self.stage, Stage::Over);

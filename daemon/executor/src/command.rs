@@ -15,7 +15,6 @@ use tiebeam_proto::record::CommandRecord;
 /// in microseconds.
 const INTEND_AGAIN_US: u64 = 50_000;
 
-/// What is to be done for a function that asks for a command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandAction {
     /// It ended; this is its record.
@@ -34,7 +33,7 @@ pub enum CommandAction {
     Refused(CommandRefusal),
 }
 
-/// How a master that runs a job sees the node of one of its commands.
+/// The liveness of a command's node, as the job's master sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     /// It answers, or nobody is to wait for it: the log says whether the command may begin.
@@ -56,9 +55,9 @@ impl Presence {
     }
 }
 
-/// What a function that asks for the command `key` of this digest gets. `given_up` says that its
-/// job is to stop and that the grace is over: nothing is begun or waited for any more, and the
-/// function comes to its end with what is known of its other commands.
+/// Decides the next action for a function that requests the command `key` with this digest. With
+/// `given_up`, the job is being stopped and its grace period is over: nothing is started or
+/// awaited, and the function ends with the known results.
 pub fn next_action(
     state: &State,
     (job, key): (u64, &str),
@@ -100,12 +99,12 @@ pub fn next_action(
     }
 }
 
-/// Where a job's record of a node that stayed away is, by the key of the command for that node.
+/// The key under which a job records that a command's node stayed offline.
 fn away_key(key: &str) -> String {
     format!("away/{key}")
 }
 
-/// What an earlier run of a job recorded under this key.
+/// The value that an earlier run of the job recorded under this key.
 pub fn recorded(state: &State, job: u64, key: &str) -> Option<Value> {
     state.jobs.get(&job)?.recorded.get(key).cloned()
 }
@@ -119,7 +118,6 @@ pub fn unasked(state: &State, job: u64, asked: &BTreeSet<String>) -> Option<Stri
     keys.find(|key| !asked.contains(*key)).cloned()
 }
 
-/// What follows from the log's word on an intent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IntentOutcome {
     /// [`next_action`] again, after so many microseconds: the command has its intent, or gets it by
@@ -129,8 +127,8 @@ pub enum IntentOutcome {
     Refused(CommandRefusal),
 }
 
-/// What follows from the log's word on an intent, or on a value that is to be recorded. What nobody
-/// can tell of an intent is no doubt about its job: nothing runs but what State holds.
+/// Decides the next step after an intent or a recorded value was proposed. An unknown result leaves
+/// no doubt about the job, because only commands in State ever run.
 pub fn intended(
     state: &State,
     job: u64,
@@ -160,8 +158,8 @@ pub fn intended(
     }
 }
 
-/// What follows from the log's word on the cancel of a job's part: it is proposed again after so
-/// many microseconds. `None` if it is in the log, or another master runs the job and comes here.
+/// The delay in microseconds before a child job's cancel is proposed again. `None` if the cancel is
+/// in the log, or another master now runs the job.
 pub fn cancelled(told: ProposalOutcome<'_>, leadership: Leadership) -> Option<u64> {
     match told {
         ProposalOutcome::Answered(_) => None,

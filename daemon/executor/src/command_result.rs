@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
 
-/// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CommandResult {
@@ -39,7 +38,6 @@ impl CommandResult {
 /// The end of a command as the shim writes it into the journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EndLine {
-    /// How it ended.
     pub result: CommandResult,
     /// Exit status; absent if a signal ended it or it never began.
     pub status: Option<i32>,
@@ -55,14 +53,13 @@ pub struct EndLine {
     pub kept_bytes: u64,
     /// SHA-256 of the kept bytes in hex; absent if it printed nothing.
     pub output_sha256: Option<String>,
-    /// What else is to be said: why it could not start, what was left over.
+    /// Remarks, such as the cause of a failed start, or processes that were left over.
     pub evidence: Option<String>,
 }
 
 /// The end of a command as it is reported.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CommandEnd {
-    /// How it ended.
     pub result: CommandResult,
     /// Exit status; absent if a signal ended it or it never began.
     pub status: Option<i32>,
@@ -85,7 +82,7 @@ pub struct CommandEnd {
     /// Nodes that have the blob.
     #[serde(default)]
     pub holders: Vec<u32>,
-    /// How a refusal or a doubt was established, and other remarks.
+    /// The evidence for a refusal or a doubt, and other remarks.
     pub evidence: Option<String>,
 }
 
@@ -131,7 +128,6 @@ impl CommandEnd {
     }
 }
 
-/// Where a command is on this node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandState {
     /// Nothing of it has run; it may be started.
@@ -143,15 +139,9 @@ pub enum CommandState {
     /// It ended.
     Ended(Box<CommandEnd>),
     /// It did not run and never will.
-    Refused {
-        /// Why.
-        why: String,
-    },
+    Refused { why: String },
     /// It may have run; only a probe can tell.
-    Unknown {
-        /// What is known.
-        evidence: String,
-    },
+    Unknown { evidence: String },
 }
 
 /// A node's answer to somebody who gives a command up.
@@ -164,8 +154,5 @@ pub enum Fence {
     /// It ended.
     Ended(Box<CommandEnd>),
     /// It may have run.
-    Unknown {
-        /// What is known.
-        evidence: String,
-    },
+    Unknown { evidence: String },
 }

@@ -5,7 +5,6 @@ use crate::Leadership;
 use tiebeam_core::commit_wait::{CommitStatus, MemberProgress};
 use tiebeam_core::{State, settings};
 
-/// What a master knows of the members in its own term.
 pub trait MemberView {
     /// Of the member with this raft id.
     fn of(&self, raft_id: u64) -> MemberProgress;
@@ -17,7 +16,7 @@ impl<T: Fn(u64) -> MemberProgress> MemberView for T {
     }
 }
 
-/// How long a change is awaited, in microseconds.
+/// The timeout for nodes to apply a change, in microseconds.
 pub fn wait_us(state: &State) -> u64 {
     settings::integer(&state.config, "jobs", "commit_wait_ms").saturating_mul(1_000)
 }
@@ -78,8 +77,8 @@ impl CommitWait {
         reached >= self.index || now_us >= self.until_us
     }
 
-    /// Who has the change and who has not, for the caller's answer. `None` if this node is not
-    /// the master that began to wait, or reaches no quorum: it may not say so.
+    /// The nodes that have and have not applied the change. `None` if this node has lost its
+    /// leadership or its quorum since the wait began, because it cannot know then.
     pub fn answer(
         &self,
         state: &State,

@@ -15,7 +15,7 @@ pub enum SkippableStep {
     SendRequestId,
     /// A request id stands for its call's parameters.
     DigestCall,
-    /// What the journal knows of is not started again.
+    /// The agent reads the journal, so that it starts no command twice.
     ReadJournal,
     /// A command that could not be started is fenced before that is told.
     FenceFirst,
@@ -23,7 +23,6 @@ pub enum SkippableStep {
     AdmitDoubt,
 }
 
-/// Which steps are left out.
 pub trait Faults: Copy {
     /// Whether `step` is left out.
     fn skips(&self, step: SkippableStep) -> bool;

@@ -52,28 +52,24 @@ pub enum JournalLine<P> {
     Void {
         /// The attempt.
         nonce: String,
-        /// Why.
         why: String,
     },
     /// The command was given up before it ran; it never will.
     Refused {
         /// The epoch of the master that asked.
         epoch: u64,
-        /// Why.
         why: String,
         /// Wall clock, microseconds.
         at_us: i64,
     },
     /// The shim is gone and left no end.
     Lost {
-        /// What is known.
         evidence: String,
         /// Wall clock, microseconds.
         at_us: i64,
     },
 }
 
-/// What the lines of a journal say together.
 #[derive(Clone, Debug)]
 pub struct JournalSummary<P> {
     /// The attempt that stands: nonce, epoch, digest.
@@ -82,11 +78,9 @@ pub struct JournalSummary<P> {
     pub running: Option<(P, Option<PathBuf>, i64)>,
     /// The program's process.
     pub program: Option<i32>,
-    /// How it ended.
     pub ended: Option<Box<EndLine>>,
-    /// Why it was refused.
     pub refused: Option<String>,
-    /// What is known of a shim that vanished.
+    /// The evidence about a shim that vanished.
     pub lost: Option<String>,
     /// Whole lines that fail their checksum: somebody else changed the file, or the disk did.
     pub damaged: usize,
@@ -143,7 +137,7 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
             && self.damaged == 0
     }
 
-    /// What a start of the command with this digest comes to.
+    /// Decides whether the command with this digest may start.
     pub fn admit(&self, digest: &str, faults: &impl Faults) -> StartDecision {
         if faults.skips(SkippableStep::ReadJournal) {
             return StartDecision::Begin;
@@ -176,7 +170,7 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
         nonce.filter(|nonce| self.awaits(nonce))
     }
 
-    /// Where the command is; `runs` tells of a shim whether it lives.
+    /// The command's status. `runs` tells whether a shim is alive.
     pub fn status(&self, runs: impl FnOnce(&P) -> bool) -> JournalStatus<'_> {
         if let Some(end) = &self.ended {
             return JournalStatus::Ended(end);
@@ -199,7 +193,7 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
         }
     }
 
-    /// What a start that failed comes to: its attempt is `nonce`.
+    /// Decides how to handle the failed start attempt `nonce`.
     pub fn on_failed_start(&self, nonce: &str) -> FailedStart<'_> {
         match (&self.running, &self.refused) {
             _ if self.awaits(nonce) => FailedStart::Void,
@@ -210,7 +204,6 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
     }
 }
 
-/// What a start comes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartDecision {
     /// `intent` is written, then a shim is started.
@@ -221,7 +214,6 @@ pub enum StartDecision {
     Known,
 }
 
-/// Where a command is, as its journal and its shim tell.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JournalStatus<'a> {
     /// Nothing of it has run; it may be started.
@@ -240,7 +232,6 @@ pub enum JournalStatus<'a> {
     Refused(&'a str),
 }
 
-/// What a start that failed comes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailedStart<'a> {
     /// `void` is written; the start failed.

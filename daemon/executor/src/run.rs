@@ -26,10 +26,9 @@ const FINISH_AGAIN_US: u64 = 50_000;
 /// Commands that the text of an end names; the record has them all.
 const NAMED_MAX: usize = 5;
 
-/// Why a job is to stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopReason {
-    /// How it ends if it does.
+    /// The job's outcome if it stops.
     pub outcome: Outcome,
     /// In words.
     pub text: String,
@@ -52,7 +51,6 @@ pub fn should_stop(state: &State, job: u64, clock_us: u64) -> bool {
     job.is_none_or(|job| job.cancel.is_some() || clock_us >= job.deadline_us)
 }
 
-/// What the log said to a proposal.
 #[derive(Clone, Copy, Debug)]
 pub enum ProposalOutcome<'a> {
     /// It was applied, with this answer.
@@ -65,7 +63,6 @@ pub enum ProposalOutcome<'a> {
     Unknown,
 }
 
-/// What a run does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunAction {
     /// The function runs again, against the newest State.
@@ -99,7 +96,7 @@ pub struct JobDriver<F = NoFaults> {
     last_us: u64,
     view: Arc<State>,
     attempts: u32,
-    /// Why it is being stopped, and since when.
+    /// The reason for stopping the job, and its time.
     stop: Option<(StopReason, u64)>,
     /// Whether a request to a device may have used up the last grace.
     was_at_work: bool,
@@ -204,7 +201,7 @@ impl<F: Faults> JobDriver<F> {
         if plan.outcome == Outcome::Ok {
             let changes = !plan.writes.is_empty() || plan.member.is_some();
             return match &self.stop {
-                // What it would change has not happened yet, and is not to happen any more.
+                // The plan's change has not been applied, and must not be any more.
                 Some((why, _)) if changes => {
                     stopped(live, Plan::ended(plan.base_revision, why.outcome, ""), why.clone())
                 }
@@ -237,15 +234,15 @@ impl<F: Faults> JobDriver<F> {
         stopped(live, Plan { error: None, ..plan }, why)
     }
 
-    /// What is proposed, at this wall time; `None` if this node does not lead in the term any more
-    /// in which the function began.
+    /// The proposal that finishes the job. `None` if this node no longer leads in the term in which
+    /// the function began.
     pub fn finish(&self, leadership: Leadership, plan: Plan, finished: Time) -> Option<Finish> {
         let executed = Some(self.executed);
         let job = self.job.sequence;
         leadership.holds(self.term).then_some(Finish { job, plan, executed, finished })
     }
 
-    /// What follows from the log's word on the end; `newest` is what a new plan is made against.
+    /// Decides the next step after the job's end was proposed. A new plan is made against `newest`.
     pub fn on_proposal_outcome(
         &mut self,
         told: ProposalOutcome<'_>,
@@ -305,7 +302,8 @@ fn unknown(live: Option<&Arc<Job>>) -> impl Iterator<Item = &Arc<CommandRecord>>
     commands.iter().filter(|command| !command.is_definite())
 }
 
-/// How a job that was asked to stop ended: as asked, unless a command's end is not known.
+/// The plan of a job that was stopped. It has the requested outcome, unless a command's result is
+/// unknown.
 fn stopped(live: Option<&Arc<Job>>, plan: Plan, why: StopReason) -> Plan {
     let unknown: Vec<_> = unknown(live).collect();
     if !unknown.is_empty() {

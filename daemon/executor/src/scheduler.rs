@@ -16,12 +16,11 @@ use tiebeam_proto::time::Time;
 
 /// Longest delay of the committed stamp, in microseconds.
 const COMMIT_EVERY_US: u64 = 20_000;
-/// How often the conductor looks without being told, in microseconds: deadlines of waiting jobs.
+/// The scheduler also polls at this interval, in microseconds, for the deadlines of waiting jobs.
 pub const POLL_INTERVAL_US: u64 = 1_000_000;
 /// Jobs whose committed stamp travels in one entry.
 const COMMITTED_MAX: usize = 4_096;
 
-/// What a conductor sees when it looks.
 #[derive(Clone, Copy, Debug)]
 pub struct SchedulerInput<'a> {
     /// This node's id.
@@ -52,13 +51,13 @@ pub enum SchedulerAction {
     Stamp {
         /// The jobs.
         jobs: Vec<u64>,
-        /// Who has applied them, and who has not.
+        /// The nodes that have and have not applied the changes.
         parted: CommitStatus,
     },
 }
 
 impl SchedulerAction {
-    /// What is proposed at this wall time; `None` if it is nothing for the log.
+    /// The proposal for this action; `None` if the action needs none.
     pub fn body(&self, time: Time) -> Option<Body> {
         Some(match self {
             SchedulerAction::Run(_) => return None,
@@ -83,7 +82,6 @@ pub enum NextWakeup {
     OnNotify(u64),
 }
 
-/// What came of a look.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchedulerOutput {
     /// To be done one after the other: each proposal is answered before the next is made.

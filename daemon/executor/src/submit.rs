@@ -19,7 +19,6 @@ use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};
 
-/// Why a call makes no job.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AdmissionError {
     /// It is not well formed.
@@ -35,31 +34,25 @@ pub struct Admitted<F = NoFaults> {
     pub declaration: &'static Declaration,
     /// Its parameters, complete.
     pub params: Params,
-    /// What else was asked.
     pub kwargs: Kwargs,
-    /// Who asks.
     pub user: String,
-    /// What the record keeps of the request.
     pub request: Arc<RequestFacts>,
-    /// What salts of commitments are made from.
+    /// The seed of the commitments' salts.
     pub nonce: String,
     /// When it was admitted.
     pub submitted: Time,
-    /// What the caller needs.
     pub needs: Arc<RequiredRights>,
-    /// What the job holds while it runs.
     pub locks: Arc<[Lock]>,
-    /// What its request id is used for, if it has one.
+    /// The digest of the call, to detect a reused request id.
     used_for: String,
     faults: F,
 }
 
-/// Who calls, and what the driver drew for the call.
+/// The caller, and the random values that the driver drew for the call.
 #[derive(Clone, Debug)]
 pub struct CallContext {
     /// The user.
     pub user: String,
-    /// What the record keeps of the request.
     pub request: Arc<RequestFacts>,
     /// A nonce that no other call has.
     pub nonce: String,
@@ -176,8 +169,8 @@ impl<F: Faults> Admitted<F> {
         Ok(shown)
     }
 
-    /// What is submitted by this master, node and term. `inputs` are the sealed parameters, on the
-    /// long path.
+    /// The submission by this master and term. `inputs` are the encrypted parameters of a queued
+    /// job.
     pub fn submission(
         &self,
         state: &State,
@@ -288,7 +281,6 @@ pub struct Started {
     pub record: Option<Arc<JobRecord>>,
 }
 
-/// What the log said to a job that was proposed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SubmitOutcome {
     /// It has an id.
@@ -299,7 +291,7 @@ pub enum SubmitOutcome {
     Refused(RpcError),
 }
 
-/// What an answer of the log says to a call.
+/// Translates apply's result for the caller.
 pub fn answered(answer: ApplyResult) -> SubmitOutcome {
     match answer {
         ApplyResult::Job { id, record } => SubmitOutcome::Started(Started { id, record }),
@@ -313,7 +305,6 @@ pub fn answered(answer: ApplyResult) -> SubmitOutcome {
     }
 }
 
-/// What a call does whose plan was stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryDecision {
     /// It plans once more, against the newest State.

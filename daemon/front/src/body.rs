@@ -16,8 +16,8 @@ use tiebeam_proto::limits::{BODY_BYTES_MAX, BODY_READ};
 
 /// Most bytes that are drained of a body nobody wants.
 const DRAIN_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
-/// How long a client that expects `100 Continue` over HTTP/2 may send nothing: curl and Go give up
-/// waiting after a second and send the body, others never do.
+/// Timeout for a client that expects `100 Continue` over HTTP/2. curl and Go send the body after a
+/// second anyway, and other clients never do.
 const WITHHELD_MAX: Duration = Duration::from_secs(3);
 /// Longest time that such draining takes.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
@@ -30,7 +30,6 @@ pub struct Charged {
     _charge: BodyPermit,
 }
 
-/// Why a body was not read.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// It is longer than allowed.
@@ -55,7 +54,7 @@ pub fn announced(headers: &HeaderMap) -> Option<usize> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.trim().parse().ok()
 }
 
-/// How a body is compressed, if it is.
+/// The body's content encoding, if it has one.
 pub fn encoding(headers: &HeaderMap) -> Option<&str> {
     let encoding = headers.get(CONTENT_ENCODING)?.to_str().unwrap_or("something unknown");
     Some(encoding).filter(|encoding| !encoding.trim().eq_ignore_ascii_case("identity"))

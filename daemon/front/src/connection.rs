@@ -23,7 +23,6 @@ const H2_STREAMS_MAX: u32 = 100;
 /// Bytes of a request's headers: a bearer token has 300, a trace header 60.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
-/// Who is at the other end.
 #[derive(Debug)]
 pub enum Peer {
     /// A TCP client.
@@ -61,7 +60,7 @@ impl Peer {
         }
     }
 
-    /// Where its failures are counted.
+    /// The source under which this peer's failed logins are counted.
     pub fn source(&self) -> Source {
         match self {
             Peer::Tcp { address, .. } => Source::Address(address.ip().to_canonical()),
@@ -84,7 +83,6 @@ pub enum Version {
     Http2,
 }
 
-/// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Everything.
@@ -111,14 +109,12 @@ impl Default for Timers {
     }
 }
 
-/// What a request needs to know of its connection.
 #[derive(Debug)]
 pub struct Connection {
     /// The front.
     pub shared: Arc<Shared>,
     /// The other end.
     pub peer: Peer,
-    /// What it is for.
     pub role: Role,
     /// Its place among the connections; a `/ws` that outlives hyper's loop keeps it too.
     pub permit: OwnedSemaphorePermit,

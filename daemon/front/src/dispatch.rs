@@ -32,16 +32,13 @@ pub const OWN: [&str; 6] = [
     MULTICALL,
 ];
 
-/// What the calls of one request share.
 #[derive(Clone)]
 pub struct Context {
     /// The front.
     pub shared: Arc<Shared>,
-    /// Who calls; `None` only before a login.
+    /// The caller; `None` only before a login.
     pub caller: Option<Arc<Caller>>,
-    /// What the record keeps of the request.
     pub facts: Arc<RequestFacts>,
-    /// Where it came from.
     pub source: Source,
     /// Fires when calls that wait are to answer: [`Call::stop`].
     pub stop: CancellationToken,
@@ -54,7 +51,7 @@ pub fn is_login(method: &str) -> bool {
     matches!(method, "user_login" | "user_init")
 }
 
-/// Where a call may run; a multicall follows its strictest member.
+/// The class of a call. A multicall has that of its strictest member.
 pub fn class(shared: &Shared, method: &str, params: &Params) -> MethodClass {
     if method != MULTICALL {
         return class_of_one(shared, method);

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long a connection without an open request may take to close once draining began: a client
-/// that does not read its last answer must not hold the node.
+/// An idle connection gets this long to close during shutdown, so that a client which does not read
+/// its last response cannot delay the node.
 pub const IDLE_WHILE_DRAINING: Duration = Duration::from_secs(5);
 
 /// The stop signal and the count of what still runs; clones share both.

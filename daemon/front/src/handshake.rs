@@ -21,15 +21,14 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 /// A TLS record of type "handshake": the first byte of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
-/// How long a plain-HTTP client may still send after it was told to use TLS.
+/// A plain-HTTP client may keep sending for this long after it was told to use TLS.
 const PLAIN_LINGER: Duration = Duration::from_secs(1);
-/// How long a connection without a place has to show that it is a peer.
+/// A connection above the limit has this long to prove that it is a peer.
 const HELLO_WITHOUT_PLACE: Duration = Duration::from_secs(2);
 const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
     Content-Type: text/plain; charset=utf-8\r\nContent-Length: 48\r\nConnection: close\r\n\r\n\
     This port speaks TLS only: use https:// instead\n";
 
-/// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     /// Nothing, or not everything, arrived in time, or its turn did not come.
@@ -69,13 +68,11 @@ pub struct TlsConnection {
     pub stream: TlsStream<TcpStream>,
     /// The version of HTTP to speak.
     pub version: Version,
-    /// What it is for.
     pub role: Role,
     /// The other end.
     pub peer: Peer,
 }
 
-/// What came of a stream.
 #[derive(Debug)]
 pub enum HandshakeOutcome {
     /// A client.
@@ -148,7 +145,7 @@ async fn secure(
         Some(protocol) if protocol == ALPN_H2 => Version::Http2,
         _ => Version::Http1,
     };
-    // Who offers to join is asked for no certificate, and must not come in as a client that way.
+    // A joining node is asked for no certificate, so its connection must not serve client calls.
     let role = match session.alpn_protocol() {
         Some(protocol) if protocol == ALPN_JOIN && tls.requires_certificates() => Role::Join,
         _ => Role::Rpc,

@@ -27,7 +27,6 @@ use std::sync::Arc;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX};
 
-/// What is behind a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Endpoint {
     Rpc,
@@ -255,7 +254,8 @@ async fn call(
         (Err(error), _) => return unread(&parts, body, &error, max).await,
     };
     let credentials = match claim {
-        // Where TLS asks for certificates everybody shows one: the call itself is the login.
+        // If TLS requires certificates, every request has one, so the call's own credentials are
+        // the login.
         Claim::Login(Credentials::Certificate(own)) if message.is_login() && is_any(&own) => None,
         Claim::Login(credentials) => Some(credentials),
         _ if message.is_login() => None,

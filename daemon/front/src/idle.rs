@@ -14,7 +14,6 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// What is known of one connection.
 #[derive(Debug)]
 pub struct Activity {
     now: Mutex<Now>,

@@ -34,7 +34,7 @@ pub struct BatchItem {
     pub call: Result<(String, Params), RpcError>,
 }
 
-/// What goes back: nothing for notifications alone.
+/// The response. It is empty if there were only notifications.
 #[derive(Debug, Default)]
 pub struct Reply {
     /// The JSON text.
@@ -98,7 +98,7 @@ pub fn member(value: Value) -> BatchItem {
         }
     };
     let call = parts(call);
-    // What is no valid call is no notification either: it is answered under the id null.
+    // An invalid call is not a notification, so it gets a response with the id null.
     let id = if call.is_err() { Some(id.unwrap_or_default()) } else { id };
     BatchItem { id, call }
 }

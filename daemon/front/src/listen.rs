@@ -18,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 /// Pause after an accept that failed: when file descriptors run out it would fail again at once.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What becomes of an accepted stream.
 #[derive(Clone, Debug)]
 pub(super) enum Kind {
     /// TLS and everything behind it.

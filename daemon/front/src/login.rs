@@ -17,7 +17,6 @@ use http::request::Parts;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// What a request claims.
 pub enum Claim {
     /// Nothing.
     None,

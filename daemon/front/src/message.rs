@@ -48,7 +48,7 @@ impl Message {
         }
     }
 
-    /// Where it may run: by its strictest call. What is no call is answered here.
+    /// The class of the strictest call. A message without a valid call is answered on this node.
     pub fn class(&self, shared: &Shared) -> MethodClass {
         let of = |(method, params): &(String, Params)| dispatch::class(shared, method, params);
         let strictest = match self {

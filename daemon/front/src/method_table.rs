@@ -25,7 +25,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tokio::sync::mpsc;
 
-/// What travels with one call through jsonrpsee.
 struct Frame {
     context: Arc<Context>,
     params: Mutex<Option<Params>>,

@@ -14,7 +14,6 @@ use http::header::{
 use http::request::Parts;
 use http::uri::Authority;
 
-/// Why a request is refused before its login is looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// It comes from a page whose origin is not in `rpc.origins`.

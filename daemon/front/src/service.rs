@@ -19,7 +19,6 @@ use zeroize::Zeroizing;
 /// because clients drop their login at a redirect.
 pub const FACADE: &str = "api";
 
-/// How a caller proved who he is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthMethod {
     /// User name and password with every request.
@@ -60,7 +59,7 @@ impl AuthMethod {
 pub struct Caller {
     /// The user's name in the cluster.
     pub user: String,
-    /// How he proved it.
+    /// The method of authentication.
     pub via: AuthMethod,
     /// When the proof ends, for a token: microseconds of cluster time, which is the same on every
     /// node and never jumps.
@@ -69,8 +68,8 @@ pub struct Caller {
     pub credential_revision: u64,
 }
 
-/// What a verified client certificate says. Whether its chain is good is already known; whom it
-/// logs in is for [`Service::login`] (a node's certificate logs nobody in).
+/// The contents of a client certificate whose chain is verified. [`Service::login`] maps it to a
+/// user, and a node's certificate maps to none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientCertificate {
     /// The subject, as in `CN=alice, O=example`.
@@ -114,7 +113,6 @@ pub enum Credentials {
     },
 }
 
-/// Where a request came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Source {
     /// A TCP peer; failures are counted per address.
@@ -123,8 +121,8 @@ pub enum Source {
     Unix,
 }
 
-/// Why a login failed. All but [`LoginError::NoMaster`] look alike to the client: 401, or 403 on
-/// the unix socket.
+/// The reason for a failed login. Clients see all but [`LoginError::NoMaster`] alike: as 401, or
+/// 403 on the unix socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
     /// The user, the password, the token or the certificate is wrong, disabled or expired.
@@ -135,7 +133,7 @@ pub enum LoginError {
     NoMaster,
 }
 
-/// Who answers calls that touch replicated state.
+/// The node that answers calls on replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Routing {
     /// This node.
@@ -149,7 +147,6 @@ pub enum Routing {
     NoMaster,
 }
 
-/// Where a method may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MethodClass {
     /// There is no such method.
@@ -174,11 +171,10 @@ pub enum LoginStatus {
 /// Everything about a call but its method and arguments.
 #[derive(Clone)]
 pub struct Call {
-    /// Who calls; `None` only for `user_login` and `user_init` without credentials.
+    /// The caller; `None` only for `user_login` and `user_init` without credentials.
     pub caller: Option<Arc<Caller>>,
-    /// What the record keeps of the request; `request_id` is left to the callee.
+    /// The request's details for the record. The callee adds `request_id`.
     pub facts: Arc<RequestFacts>,
-    /// Where it came from.
     pub source: Source,
     /// Fires when this node drains, on `/ws` also when the session's login is revoked: a call that
     /// waits then answers at once.
@@ -189,9 +185,7 @@ pub struct Call {
 pub struct JoinCall {
     /// The body, as it came.
     pub body: Zeroizing<Vec<u8>>,
-    /// What the record keeps of the request.
     pub facts: RequestFacts,
-    /// Where it came from.
     pub source: Source,
     /// Fires when this node drains.
     pub stop: CancellationToken,
@@ -221,7 +215,7 @@ pub type Events = BoxStream<'static, Value>;
 pub trait Service: Send + Sync + 'static {
     /// This node's id, for the record's `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
-    /// Who answers calls that touch replicated state. Asked once per request; must not wait.
+    /// The node that answers calls on replicated state. Called once per request; must not block.
     fn place(&self) -> Routing;
     /// Whether [`Service::call`] passes calls of class [`MethodClass::Master`] on to the master by
     /// itself (`rpc.on_follower: forward`). Calls of the unix socket are always given to it.
@@ -243,7 +237,7 @@ pub trait Service: Send + Sync + 'static {
     }
     /// Every RPC method, without `system.*`, `rpc.discover`, `subscribe` of `/ws`. Asked once.
     fn methods(&self) -> Vec<&'static str>;
-    /// Where a method runs.
+    /// The class of a method, which decides where it runs.
     fn method_class(&self, method: &str) -> MethodClass;
     /// The text of `system.methodHelp`; `None` if there is no such method.
     fn method_help(&self, method: &str) -> Option<String>;
@@ -335,7 +329,6 @@ pub trait Service: Send + Sync + 'static {
     }
 }
 
-/// What a session of the console is opened with.
 pub enum SessionCredential {
     /// A password, or the session that is to be renewed.
     Login(Credentials),

@@ -36,7 +36,6 @@ pub enum ClientCertificates {
     Required,
 }
 
-/// Why a TLS configuration is not usable.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A certificate authority for clients is no certificate that can be trusted.

@@ -20,7 +20,6 @@ const GROUP: &str = "tiebeam";
 /// Owner and group may connect.
 const MODE: u32 = 0o660;
 
-/// Why there is no socket.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
     /// Something that is no socket is in the way.

@@ -43,9 +43,9 @@ const CALLS_MAX: usize = 64;
 const SUBSCRIPTIONS_MAX: u32 = 32;
 /// Messages on their way out: beyond, events wait in their stream and calls in their place.
 const OUTBOX: usize = 64;
-/// How often the other end is asked whether it is there.
+/// The interval of WebSocket pings.
 const PING: Duration = Duration::from_secs(30);
-/// How long an answer may wait for a client that does not read.
+/// Timeout for sending a response to a client that does not read.
 const UNREAD_MAX: Duration = Duration::from_secs(30);
 
 type Io = Compat<BufWriter<TokioIo<Upgraded>>>;
@@ -87,7 +87,6 @@ pub async fn open(connection: &Arc<Connection>, parts: Parts) -> HttpResponse {
     accepted.map(|()| response::ResponseBody::default())
 }
 
-/// What the calls of one session share.
 struct Session {
     connection: Arc<Connection>,
     caller: Arc<Caller>,
@@ -99,14 +98,12 @@ struct Session {
     broken: CancellationToken,
 }
 
-/// What the reader brings.
 enum IncomingFrame {
     Message(Vec<u8>),
     Pong,
     TooLarge,
 }
 
-/// Why a session ends.
 enum CloseReason {
     /// The daemon drains: what was read is answered.
     Drained,

@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 
 /// Bytes of the beginning and of the end that an excerpt shows, each.
 pub const EXCERPT_BYTES: usize = 32 << 10;
-/// What stands for a secret in an output.
+/// The replacement for a secret in an output.
 const WITHHELD: &[u8] = b"[secret]";
 /// Shorter values are not replaced: they would turn up in any text.
 const SECRET_BYTES_MIN: usize = 4;
@@ -40,7 +40,7 @@ pub(crate) struct Redactor {
     /// look.
     begins: Vec<bool>,
     held: Zeroizing<Vec<u8>>,
-    /// How many of the bytes that come next lie in a secret that is replaced already.
+    /// The number of following bytes that belong to a secret which is already replaced.
     replaced: usize,
 }
 
@@ -119,7 +119,7 @@ impl Redactor {
     /// longer one may begin here, unless these are the last bytes.
     fn longest(&self, bytes: &[u8], last: bool) -> Option<usize> {
         let behind = self.secrets.partition_point(|secret| secret.as_slice() <= bytes);
-        // What begins with all of these bytes and goes on is sorted right behind them.
+        // Secrets are sorted, so any that begins with these bytes comes next.
         if !last && self.secrets.get(behind).is_some_and(|secret| secret.starts_with(bytes)) {
             return None;
         }
@@ -145,7 +145,7 @@ fn shorter(secrets: &[Zeroizing<Vec<u8>>]) -> Vec<Option<usize>> {
     shorter
 }
 
-/// Where it is noted that a secret begins with these four bytes. Others may have the same place.
+/// The slot in the filter for a secret that begins with these four bytes. Slots may collide.
 fn place(four: [u8; 4]) -> usize {
     // The upper bits of the product hang on all four.
     (u32::from_le_bytes(four).wrapping_mul(0x9e37_79b1) >> (32 - BEGIN_BITS)) as usize
@@ -172,7 +172,6 @@ pub(crate) struct Capture {
     trouble: Option<String>,
 }
 
-/// What was captured.
 pub(crate) struct Captured {
     pub output_bytes: u64,
     pub kept_bytes: u64,
@@ -221,7 +220,7 @@ impl Capture {
                 self.digest.update(kept);
             }
             Err(error) => {
-                // What was written of this piece is cut again: the digest covers `kept` exactly.
+                // Drop the partly written chunk, so that the digest covers exactly `kept`.
                 let _ = self.file.set_len(self.kept);
                 self.limit = self.kept;
                 self.trouble.get_or_insert(format!("the output could not be kept: {error}"));
@@ -308,7 +307,7 @@ pub(crate) fn excerpt(
     Ok((format!("{first}\n[{between} bytes not shown]\n{last}"), true))
 }
 
-/// Which side of a text stays.
+/// The end of a text that survives truncation.
 #[derive(Clone, Copy)]
 enum Side {
     First,

@@ -28,7 +28,6 @@ pub const STDIN_BYTES_MAX: usize = 4 << 20;
 /// Bytes of a frame's JSON part: arguments and environment come out of one request body.
 const FRAME_JSON_BYTES_MAX: usize = 4 << 20;
 
-/// What to run.
 #[derive(Clone)]
 pub struct CommandSpec {
     /// The program (an absolute path, or a name to be found on the search path) and arguments.
@@ -111,7 +110,7 @@ impl std::fmt::Debug for CommandSpec {
     }
 }
 
-/// Whose choice the program is.
+/// Tells a caller's program from one of the daemon's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProgramOrigin {
     /// The caller's (`command_run`): `exec.allow` and `exec.users` decide.
@@ -135,9 +134,7 @@ pub struct CommandStart {
     /// The digest of the arguments in the intent entry; the same key with another digest is an
     /// error.
     pub digest: String,
-    /// Whose choice the program is.
     pub authority: ProgramOrigin,
-    /// What to run.
     pub spec: CommandSpec,
 }
 
@@ -152,7 +149,6 @@ pub(crate) struct Account {
     pub change: bool,
 }
 
-/// What the last stage before the program needs to know.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Launch {
     pub program: PathBuf,
@@ -168,7 +164,6 @@ pub(crate) struct Launch {
     pub open_files_max: Option<u64>,
 }
 
-/// What the shim needs to know.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ShimRequest {
     pub launch: Launch,

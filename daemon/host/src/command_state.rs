@@ -21,7 +21,7 @@ use tiebeam_executor::journal::JournalStatus;
 use tiebeam_proto::report;
 use tiebeamd_store::durable::sync_names;
 
-/// Where a command is. Writes `lost` if its shim vanished.
+/// The command's state. Appends `lost` to the journal if its shim vanished.
 pub(super) fn state(inner: &Inner, place: &CommandDir) -> Result<CommandState, HostError> {
     let summary = place.read()?;
     if let Some(state) = settled(inner, place, &summary)? {
@@ -37,7 +37,7 @@ pub(super) fn state(inner: &Inner, place: &CommandDir) -> Result<CommandState, H
     Ok(CommandState::Unknown { evidence })
 }
 
-/// Where a command is; `None` if its shim vanished and the journal does not say so yet.
+/// The command's state; `None` if its shim vanished and the journal does not say so yet.
 fn settled(
     inner: &Inner,
     place: &CommandDir,
@@ -129,8 +129,8 @@ fn report(
     let own = place.output();
     let (mut output, mut truncated) = shown(&own)?;
     let mut blob = false;
-    // What the record has whole stays where it is. What is not there was moved before. Bytes that
-    // are no text are in the record as marks only.
+    // An output becomes a blob only if the record lacks a part of it: it was truncated, or is not
+    // UTF-8. A missing file was moved earlier.
     if truncated || output.contains(char::REPLACEMENT_CHARACTER) || !own.exists() {
         let (path, there) = store_output(inner, place, end)?;
         (output, truncated) = shown(&path)?;
@@ -177,7 +177,7 @@ fn store_output(
     let is_to_move = own.exists();
     let there = match inner.blobs.move_in(digest, &place.job(), &own) {
         Ok(there) => there,
-        // How the command ended is known, whatever the disk says to its output.
+        // The command's result is known, even if its output cannot be stored.
         Err(error) if own.exists() => {
             let why = report::chain(&error);
             tracing::warn!(digest, why, "a long output stays with its command");

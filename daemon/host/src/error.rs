@@ -7,7 +7,6 @@ use std::{io, path::Path, path::PathBuf};
 use tiebeam_proto::report;
 use tiebeamd_store::blobs::BlobError;
 
-/// Why the host did not do what it was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
     /// A job id or a key that is no safe name of a folder.
@@ -15,13 +14,12 @@ pub enum HostError {
     BadName {
         /// `job id` or `command key`.
         what: &'static str,
-        /// What was given.
         text: String,
     },
     /// A command that cannot be started as it is described.
     #[error("this command cannot be started: {reason}")]
     BadSpec {
-        /// What is wrong with it; no value of it.
+        /// The fault, without the value.
         reason: String,
     },
     /// This node's own settings forbid the command.
@@ -29,7 +27,7 @@ pub enum HostError {
     NotAllowed {
         /// The setting to change: `exec.enabled`, `exec.allow` or `exec.users`.
         setting: &'static str,
-        /// What was asked and why not.
+        /// The request, and the reason for refusing it.
         reason: String,
     },
     /// More commands at once than a node runs.
@@ -53,7 +51,7 @@ pub enum HostError {
         job: String,
         /// The key.
         key: String,
-        /// Who gave it up.
+        /// The reason for giving the command up.
         why: String,
     },
     /// Whether the command ran cannot be told.
@@ -63,7 +61,6 @@ pub enum HostError {
         job: String,
         /// The key.
         key: String,
-        /// What is known.
         evidence: String,
     },
     /// This node has not started such a command.
@@ -92,7 +89,7 @@ pub enum HostError {
     /// An operation on the journal or an output failed.
     #[error("cannot {operation} {}", path.display())]
     File {
-        /// What was tried, as a verb.
+        /// The failed operation, as a verb.
         operation: &'static str,
         /// On what.
         path: PathBuf,
@@ -106,9 +103,8 @@ pub enum HostError {
     /// A process could not be signalled or watched.
     #[error("cannot {operation} process {pid}")]
     Process {
-        /// What was tried, as a verb.
+        /// The failed operation, as a verb.
         operation: &'static str,
-        /// Which process.
         pid: i32,
         /// The system's reason.
         #[source]

@@ -19,7 +19,6 @@ const JOURNAL_BYTES_MAX: u64 = 1 << 20;
 
 /// A line of a journal of this node.
 pub type JournalLine = tiebeam_executor::journal::JournalLine<ProcessMark>;
-/// What the lines of a journal of this node say together.
 pub type JournalSummary = tiebeam_executor::journal::JournalSummary<ProcessMark>;
 
 /// The folder of one command.
@@ -65,7 +64,7 @@ impl CommandDir {
         self.folder.join("journal")
     }
 
-    /// What the program printed, up to its limit.
+    /// The file with the program's output, up to its limit.
     pub fn output(&self) -> PathBuf {
         self.folder.join("output")
     }
@@ -80,12 +79,12 @@ impl CommandDir {
         self.folder.join("stop")
     }
 
-    /// Why the program could not be started; blank or absent if it could.
+    /// The file with the error of a failed start. It is blank or absent otherwise.
     pub fn launch(&self) -> PathBuf {
         self.folder.join("launch")
     }
 
-    /// What the shim printed: its panics, nothing else.
+    /// The file with the shim's standard error, which has only panics.
     pub fn shim_stderr(&self) -> PathBuf {
         self.folder.join("shim")
     }
@@ -111,7 +110,6 @@ pub struct Journal {
     path: PathBuf,
     /// Length of the whole lines; what lies behind was torn.
     whole: u64,
-    /// What the lines say.
     pub summary: JournalSummary,
 }
 

@@ -36,7 +36,7 @@ const OOM_SCORE_ADJUST: &str = "500";
 pub(crate) fn run(place: &CommandDir) -> ExitCode {
     let _ = prctl::set_dumpable(false);
     super::shim::close_inherited();
-    // What is written there takes the place of a blank line, and needs no new room on the disk.
+    // The error overwrites a blank line, so it needs no new disk space.
     let Ok(mut words) = OpenOptions::new().write(true).open(place.launch()) else {
         return ExitCode::from(NOT_LAUNCHED);
     };
@@ -79,7 +79,7 @@ fn become_program() -> Result<std::convert::Infallible, String> {
         .map_or_else(|| at(&name)(error), |why| format!("{name}: {why}")))
 }
 
-/// Why a script that is there cannot be found: its interpreter is missing.
+/// Explains "not found" for a script that exists: its interpreter is missing.
 fn lacking(program: &Path, error: &io::Error) -> Option<String> {
     if error.kind() != io::ErrorKind::NotFound {
         return None;

@@ -63,7 +63,7 @@ pub struct ExecPolicy {
     pub allow: Vec<PathBuf>,
     /// OS users that callers' commands may run as; the first one is the default.
     pub users: Vec<String>,
-    /// Where a program named without a path is looked for, and PATH of every command.
+    /// The directories for programs without a path. This is also every command's PATH.
     pub search: Vec<PathBuf>,
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::{fs, io, os::fd::OwnedFd, time::Duration};
 use tokio::io::{Interest, unix::AsyncFd};
 
-/// How often a process is looked at where the kernel has no pidfd (before 5.3).
+/// The interval for polling a process on kernels without pidfd (before 5.3).
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One process, for as long as this machine is up.
@@ -24,7 +24,6 @@ pub struct ProcessMark {
     pub boot_id: String,
 }
 
-/// What `/proc/<pid>/stat` says of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
     /// Its state letter.

@@ -20,10 +20,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a tree that was sent SIGKILL is looked at until what is left is reported: a process
-/// in an uninterruptible wait dies when the device answers, and nothing can hasten it.
+/// After SIGKILL, survivors are reported once this time has passed. A process in an uninterruptible
+/// wait dies only when its device answers.
 const DEATH_WAIT: Duration = Duration::from_secs(10);
-/// How long a cgroup that is still in use is tried to be removed.
+/// Removal of a cgroup that is still in use is retried for this long.
 const REMOVE_WAIT: Duration = Duration::from_secs(1);
 /// Time between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -58,7 +58,7 @@ impl ProcessTree {
         self.cgroup = self.cgroup.take().filter(|cgroup| make_cgroup(cgroup));
     }
 
-    /// What a shim that vanished left: only its cgroup tells.
+    /// The processes that a vanished shim left, found by its cgroup.
     pub fn left_by(cgroup: Option<PathBuf>) -> ProcessTree {
         // No process descends from process id 0 but the kernel's own, so none is looked for.
         ProcessTree { cgroup, reaper: 0 }

@@ -36,13 +36,13 @@ use zeroize::Zeroizing;
 
 /// The daemon's first argument that makes a process a shim.
 pub const SHIM_ARGUMENT: &str = "exec-shim";
-/// What a shim says when nothing can keep the program from starting any more.
+/// The shim's message once nothing can prevent the program's start.
 pub(crate) const RUNNING: &str = "running";
-/// How long output is read after the program itself ended: what its children still print in this
-/// time counts, then they are killed.
+/// Output is read for this long after the program has ended. Its remaining children are killed
+/// then.
 const LINGER: Duration = Duration::from_millis(500);
-/// How often a journal that cannot be written is tried again, and for how long: the end of a
-/// command is worth waiting for a full disk to be emptied.
+/// The interval and the limit for retrying a journal write. A command's result is worth waiting for
+/// free disk space.
 const APPEND_AGAIN: Duration = Duration::from_millis(500);
 const APPEND_TRIED_FOR: Duration = Duration::from_secs(3600);
 /// Time between two SIGKILLs of a tree that goes on forking.
@@ -119,7 +119,7 @@ pub(crate) fn close_inherited() {
     }
 }
 
-/// What the shim makes of itself before it reads anything secret.
+/// Hardens the shim's process before it reads any secret.
 fn settle() -> Result<SignalFd, String> {
     close_inherited();
     umask(Mode::from_bits_truncate(0o077));
@@ -158,7 +158,6 @@ pub(crate) fn wall_us() -> i64 {
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Why a tree is stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
     Timeout,
@@ -311,7 +310,7 @@ impl<'a> Supervisor<'a> {
     fn take_signals(&mut self) {
         while let Ok(Some(signal)) = self.signals.read_signal() {
             if signal.ssi_signo == Signal::SIGTERM as u32 {
-                // Who cancels writes the file first.
+                // A cancel writes the stop file before it signals.
                 let asked = self.place.stop().exists();
                 self.begin_stop(if asked { Stop::Cancelled } else { Stop::Foreign });
             }

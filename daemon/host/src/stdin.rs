@@ -11,7 +11,6 @@ use std::{
 };
 use zeroize::Zeroizing;
 
-/// What is still to be written, and where.
 pub(crate) struct StdinWriter {
     pipe: Option<ChildStdin>,
     bytes: Zeroizing<Vec<u8>>,

@@ -13,7 +13,7 @@ use tiebeam_core::member::NodeState;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// How many nodes at once, for every job that does something on nodes.
+/// The parameter `batch` of every job that runs something on nodes.
 pub(crate) const BATCH: Param = Param::optional(
     "batch",
     ParamType::IntOrLine,
@@ -35,14 +35,12 @@ pub(crate) fn check(params: &Params) -> Result<(), RpcError> {
     within(params, "stop_after_failures", 1..=i64::MAX)
 }
 
-/// How something on one node ended.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeResult {
     /// Its part of the output.
     pub output: Value,
-    /// How.
     pub outcome: Outcome,
-    /// Why it is not ok.
+    /// The error, if the outcome is not ok.
     pub why: String,
     /// Whether the whole job has to stop: it was cancelled, its deadline passed, or the command is
     /// not waited for any more.
@@ -50,7 +48,7 @@ pub(crate) struct NodeResult {
 }
 
 impl NodeResult {
-    /// What a command's record says.
+    /// Summarises a command's record.
     pub fn of(result: &Result<CommandRecord, JobError>) -> NodeResult {
         match result {
             Ok(record) => NodeResult::of_record(record),
@@ -107,7 +105,7 @@ fn result_of(error: &JobError) -> &'static str {
     }
 }
 
-/// How many nodes at once, and when to stop.
+/// The batch size, and the number of failures after which to stop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Batches {
     /// Nodes of a batch.
@@ -117,7 +115,7 @@ pub(crate) struct Batches {
 }
 
 impl Batches {
-    /// What [`BATCH`] and [`STOP_AFTER_FAILURES`] say for so many nodes; all at once if nothing.
+    /// Reads [`BATCH`] and [`STOP_AFTER_FAILURES`]. By default all nodes run at once.
     pub fn of(run: &Run, nodes: usize) -> Batches {
         let size = run.text("batch").and_then(|text| Batches::size_of(text, nodes));
         let failures = run.int("stop_after_failures").and_then(|most| usize::try_from(most).ok());
@@ -159,8 +157,8 @@ pub(crate) async fn on_nodes(
     gather(&ends, &not_run)
 }
 
-/// What is said while these nodes are at it. One that is offline is waited for: it may come back,
-/// and may have begun before it went.
+/// The progress text for a batch. An offline node is awaited, because it may return, and may have
+/// started the command.
 fn under_way(run: &Run, batch: &[u32]) -> String {
     let is_offline = |node: &u32| run.cluster().node_state(*node) == NodeState::Offline;
     let offline: Vec<u32> = batch.iter().copied().filter(is_offline).collect();

@@ -132,7 +132,7 @@ pub fn find_at(name: &str, level: u32) -> Option<&'static Job> {
     find(name).filter(|job| job.declaration.since_level <= level)
 }
 
-/// What a caller needs for a job with these parameters; travels in the entry.
+/// The rights that a job with these parameters requires. They travel in the log entry.
 pub fn needs(declaration: &Declaration, params: &Params) -> RequiredRights {
     let owned = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect();
     let about = declaration.self_param.and_then(|name| params.get(name)?.as_str());

@@ -8,14 +8,14 @@ use tiebeam_core::schema::Violation;
 use tiebeam_core::tree::TreeError;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 
-/// Why a job function did not do what it was asked. The text is for the caller: it names what is
-/// wrong and the way out, and never holds a secret.
+/// The error of a job function. Its text is for the caller: it names the fault and the way out, and
+/// never holds a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JobError {
     /// It could not be done.
     #[error("{0}")]
     Failed(String),
-    /// What the caller expected is not so.
+    /// A precondition of the caller does not hold.
     #[error("{0}")]
     Conflict(String),
     /// The job was cancelled while it ran.
@@ -39,11 +39,11 @@ pub enum JobError {
     /// A part of it was done and a part not: what is known of each part is the job's output.
     #[error("{text}")]
     Partly {
-        /// How the job ends: as its worst part did.
+        /// The outcome of the worst child job.
         outcome: Outcome,
-        /// Which parts did not end well, and why.
+        /// The failed child jobs, with their errors.
         text: String,
-        /// What the job returns in spite of it.
+        /// The job's output despite the error.
         output: Value,
     },
 }
@@ -62,7 +62,7 @@ impl JobError {
         }
     }
 
-    /// What the job returns in spite of the error.
+    /// The job's output despite the error.
     pub fn output(&self) -> Option<&Value> {
         match self {
             JobError::Partly { output, .. } => Some(output),
@@ -70,7 +70,7 @@ impl JobError {
         }
     }
 
-    /// Why a job is to begin nothing more, if there is a reason.
+    /// The error with which a cancelled or timed-out job ends.
     pub fn to_stop(job: &tiebeam_core::Job, clock_us: u64) -> Option<JobError> {
         if let Some(by) = &job.cancel {
             return Some(JobError::Cancelled(format!("cancelled by {by}")));

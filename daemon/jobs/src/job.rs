@@ -12,8 +12,6 @@ pub type JobFn = fn(Run) -> BoxFuture<'static, Result<Value, JobError>>;
 /// A job.
 #[derive(Clone, Copy)]
 pub struct Job {
-    /// What it says of itself.
     pub declaration: Declaration,
-    /// What it does.
     pub run: JobFn,
 }

@@ -46,7 +46,7 @@ const REPLACED: [(&str, &str); 12] = [
     ("node_suggest", "device_status"),
 ];
 
-/// What the names of whole families begin with.
+/// The prefixes of reserved families of jobs.
 const FAMILIES: [&str; 7] = [
     "db_backup_",
     "firmware_action_",

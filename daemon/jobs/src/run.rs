@@ -50,7 +50,7 @@ impl Run {
         self.shared.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who started the job.
+    /// The user who started the job.
     pub fn caller(&self) -> &str {
         &self.shared.caller
     }
@@ -88,7 +88,7 @@ impl Run {
         self.world().own_job().map(|job| job.record.job.to_string()).unwrap_or_default()
     }
 
-    /// Why the job is to begin nothing more, if there is a reason.
+    /// The error with which the job ends, if it is cancelled or past its deadline.
     pub fn stop_reason(&self) -> Option<JobError> {
         JobError::to_stop(&*self.world().own_job()?, self.world().clock().clock_us())
     }
@@ -307,7 +307,8 @@ impl Run {
         self.shared.world.command(request)
     }
 
-    /// What an earlier run recorded under this key; else what `decide` comes to, which is recorded.
+    /// Returns the value that an earlier run recorded under this key. Otherwise runs `decide` and
+    /// records its result.
     pub async fn memoize<T: serde::Serialize + serde::de::DeserializeOwned>(
         &self,
         key: &str,

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::path::path;
 
-/// What a selector of a group begins with.
+/// The prefix of a group selector.
 const GROUP: &str = "group:";
-/// What a parameter that takes nodes says of itself.
+/// The help text of a parameter that selects nodes.
 pub(crate) const ABOUT: &str = "which nodes: an id, a name, `label=value`, `group:g`, `all`, or a \
                                 list of these; all if not given";
 /// The same where it must be given.

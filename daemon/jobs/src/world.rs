@@ -46,7 +46,6 @@ pub struct CommandRequest {
     /// Names of variables whose values are no secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub env_public: Vec<String>,
-    /// What it reads on standard input.
     #[serde(default)]
     pub stdin: String,
     /// Seconds it may take.
@@ -114,13 +113,11 @@ pub struct DerivedSecret {
 pub struct CheckedCertificate {
     /// Its facts: subject, names, validity, fingerprint, issuer.
     pub facts: Value,
-    /// What clients are to be given: the certificate with all links to its authority, PEM.
+    /// The certificate with its chain to the CA, PEM, as clients get it.
     pub chain: String,
-    /// What is worth a warning.
     pub warnings: Vec<String>,
 }
 
-/// What `cert_update` hands over for checking.
 #[derive(Clone, Debug, Default)]
 pub struct CertificateInput {
     /// The private key, PEM.
@@ -138,7 +135,6 @@ pub struct CertificateInput {
     pub force: bool,
 }
 
-/// What `debug_collect` wants gathered.
 #[derive(Clone, Debug)]
 pub struct DebugRequest {
     /// Of which nodes.
@@ -162,11 +158,9 @@ pub struct ChildJob {
     pub key: String,
     /// Seconds that it may take.
     pub deadline_s: u64,
-    /// How the part hangs on its whole.
     pub child_options: ChildOptions,
 }
 
-/// How a part hangs on its whole.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChildOptions {
     /// Whether the part outlives a whole that is to stop. The whole then gets the record so far.
@@ -201,7 +195,6 @@ pub struct DaemonInstance {
     pub is_ready: bool,
 }
 
-/// What was gathered.
 #[derive(Clone, Debug)]
 pub struct DebugArchive {
     /// The archive, on the master.
@@ -237,7 +230,7 @@ pub trait World: Send + Sync {
     /// A command that an earlier run of this job recorded and that is not among those that this run
     /// asked for, if there is one.
     fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String>;
-    /// What an earlier run of this job recorded under this key, on whichever master.
+    /// The value that an earlier run of this job recorded under this key, on any master.
     fn recorded(&self, key: &str) -> Option<Value>;
     /// Records what was decided by something else than the job's inputs, for every later run.
     /// Returns what is recorded: the first value counts.
@@ -316,7 +309,7 @@ pub trait History: Send + Sync {
     fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>>;
     /// The record of a job, live or archived.
     fn record_of(&self, job: &str) -> Option<Arc<JobRecord>>;
-    /// What a running job last said of its progress.
+    /// The last progress text of a running job.
     fn progress_of(&self, job: &str) -> Option<String>;
 }
 
@@ -324,7 +317,7 @@ pub trait History: Send + Sync {
 pub trait Cluster: Send + Sync {
     /// The node this runs on and its term as master.
     fn master(&self) -> (u32, u64);
-    /// What is known of a node that answers: version, applied index, uptime, load, disk, …
+    /// The facts of a live node: version, applied index, uptime, load, disk, …
     fn node_facts(&self, node: u32) -> Value;
     /// Liveness only. The configuration says whether a node is suspended.
     fn node_state(&self, node: u32) -> NodeState;

@@ -10,12 +10,12 @@ use tokio::time::Instant;
 /// Answers of one kind that are kept. Beyond that all are forgotten, which only costs looks.
 const KEPT_MAX: usize = 100_000;
 
-/// How new the answers of one survey must be.
 #[derive(Clone, Copy, Debug)]
 pub struct Freshness {
     /// When the survey began.
     pub began: Instant,
-    /// How much older an answer may be. With zero, a look that had begun before does not count.
+    /// The maximum age of a cached result. With zero, even a check that is already running is not
+    /// reused.
     pub max_age: Duration,
 }
 

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SEND_ON_WITHIN: Duration = Duration::from_secs(12);
 const SEND_ON_EVERY: Duration = Duration::from_secs(1);
 
-/// What switches a machine's power: its outlets, or without those its BMC.
+/// The switch of a machine's power: its PDU outlets, or else its BMC.
 pub struct PowerSwitch<'a> {
     /// The order.
     pub act: &'a Act,

@@ -17,7 +17,6 @@ pub const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// Time for the rest of the output after the exit: a grandchild may keep the pipes open.
 const AFTER_EXIT: Duration = Duration::from_millis(200);
 
-/// How a program ended.
 #[derive(Clone, Debug, Default)]
 pub struct Ended {
     /// The exit status; `None` after a signal.

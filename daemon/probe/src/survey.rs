@@ -70,7 +70,7 @@ impl SurveyContext {
         }
     }
 
-    /// What the BMC says; the cell `bmc` tells how the conversation went.
+    /// Queries the BMC. The cell `bmc` has the result of the session itself.
     async fn ask_bmc(&self, target: &ProbeTarget, purpose: BmcOperation<'_>) -> DeviceReport {
         if target.bmc.is_none() {
             return DeviceReport::default();

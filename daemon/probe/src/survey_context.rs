@@ -7,13 +7,11 @@ use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::probe_protocol::{Grant, Survey};
 use tokio::time::timeout_at;
 
-/// What the looks of one survey share.
 pub struct SurveyContext {
     /// The survey without its targets.
     pub survey: Survey,
-    /// What the member's settings say of each program.
+    /// The node's permission for each program.
     pub grants: BTreeMap<String, Result<Grant, String>>,
-    /// How new answers must be.
     pub fresh: Freshness,
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Snapshots that wait at once, at most: of more, some in the middle are not dropped up to.
 const PLACES_MAX: usize = 64;
 
-/// Where a snapshot stands in the log and in the history.
+/// A snapshot's position in the log and in the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotPosition {
     /// Its last entry.
@@ -28,7 +28,6 @@ pub struct DurableRange {
     pub to: u64,
 }
 
-/// What a node knows of the prefix that it would like to drop.
 #[derive(Clone, Debug)]
 pub struct Compaction {
     own: u64,
@@ -69,7 +68,7 @@ impl Compaction {
         self.dropped = place.index;
     }
 
-    /// What the members hold, by raft id.
+    /// Takes the members' durable ranges of the history, by raft id.
     pub fn on_durable_ranges(&mut self, held: BTreeMap<u64, DurableRange>) {
         self.held = held;
     }

@@ -15,7 +15,6 @@ pub struct LogPosition {
     pub term: u64,
 }
 
-/// What an entry is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryKind {
     /// A proposal of this cluster's users; the payload is never empty.
@@ -34,7 +33,6 @@ pub struct Entry {
     pub index: u64,
     /// Term of the leader that proposed it.
     pub term: u64,
-    /// What it is for.
     pub kind: EntryKind,
     /// The proposal, opaque to this crate.
     pub payload: Bytes,
@@ -47,7 +45,7 @@ impl Entry {
     }
 }
 
-/// What a node must never forget (raft's hard state).
+/// Raft's hard state, which must survive a crash.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HardState {
     /// Newest term seen.
@@ -58,7 +56,7 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// What is persisted as one: one write, and one sync if [`WriteBatch::must_sync`].
+/// A batch that is persisted with one write, and one sync if [`WriteBatch::must_sync`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     /// Number of the group, counted up by the node; named again in [`crate::Input::Persisted`].

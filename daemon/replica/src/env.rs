@@ -34,7 +34,6 @@ pub const CRASH_POINTS: [&str; 16] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileId(pub u64);
 
-/// How [`Disk::open`] treats a file that does or does not exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
     /// The file must exist; it is only read.
@@ -95,7 +94,7 @@ pub trait Rng: Send {
     fn next_u64(&mut self) -> u64;
 }
 
-/// What went wrong with the disk, always with the path.
+/// A disk error, always with its path.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     /// The file or folder does not exist.
@@ -117,7 +116,6 @@ pub enum DiskError {
         operation: &'static str,
         /// Path relative to the data folder.
         path: String,
-        /// What the operating system said.
         #[source]
         source: std::io::Error,
     },

@@ -34,7 +34,6 @@ pub enum Change {
     Remove(u64),
 }
 
-/// Why a change cannot be made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// It would leave no voter.

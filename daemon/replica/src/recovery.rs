@@ -21,7 +21,7 @@ pub const FIRST_MARK: LogPosition = LogPosition { index: 1, term: 1 };
 /// Entries of a group when a log is written again.
 const REWRITTEN_AT_ONCE: usize = 256;
 
-/// What [`crate::Node::new`] starts from.
+/// The recovered input of [`crate::Node::new`].
 #[derive(Debug, Clone)]
 pub struct Start {
     /// The snapshot that the state was restored from.
@@ -45,11 +45,10 @@ pub struct Recovery<D> {
     pub body: Vec<u8>,
     /// Bytes of a torn tail that were cut.
     pub torn_bytes: u64,
-    /// What should be reported although the node can start.
+    /// Faults to report, although the node can start.
     pub findings: Vec<Finding>,
 }
 
-/// Why a node cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The folder was never bootstrapped: run `init` or `join`.
@@ -57,12 +56,7 @@ pub enum RecoveryError {
     Empty,
     /// Something acknowledged is lost. The node must not vote.
     #[error("the log is damaged: {damage}")]
-    Damaged {
-        /// Where and what.
-        damage: Damage,
-        /// What is intact.
-        intact: Box<Recovered>,
-    },
+    Damaged { damage: Damage, intact: Box<Recovered> },
     /// There is a snapshot and no log: what this node acknowledged and voted is lost.
     #[error("the log is gone, the newest snapshot is at index {snapshot}")]
     LogLost {

@@ -29,7 +29,6 @@ const FORMAT: u32 = 1;
 const HEAD_BYTES: usize = 4096;
 const HEAD_FIXED: usize = 48;
 
-/// What a snapshot is of.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// Index and term of the last applied entry.
@@ -41,13 +40,11 @@ pub struct SnapshotMeta {
 /// A snapshot in memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// What it is of.
     pub meta: SnapshotMeta,
     /// The state, opaque to this crate.
     pub body: Vec<u8>,
 }
 
-/// Why a snapshot could not be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// It could not be written; the older ones are untouched.
@@ -55,7 +52,6 @@ pub enum SnapshotError {
     Write {
         /// Path of the file.
         path: String,
-        /// What failed.
         #[source]
         source: DiskError,
     },
@@ -64,7 +60,6 @@ pub enum SnapshotError {
     Read {
         /// Path of the file.
         path: String,
-        /// What failed.
         #[source]
         source: DiskError,
     },
@@ -88,7 +83,7 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
-    /// What is to be said of a file that is as good as lost: damaged, or not given by the disk.
+    /// The finding for a snapshot that is corrupt or unreadable.
     pub fn finding(&self) -> Option<Finding> {
         let (path, what) = match self {
             Self::Damaged { path, what } => (path, format!("the snapshot is damaged: {what}")),
@@ -123,7 +118,7 @@ pub struct SnapshotWriter<D: Disk> {
 }
 
 impl<D: Disk> Drop for SnapshotWriter<D> {
-    /// What failed takes no room: the disk may be full.
+    /// Deletes an unfinished file, because the disk may be full.
     fn drop(&mut self) {
         if !self.has_name {
             self.disk.close(self.file);
@@ -227,7 +222,6 @@ pub fn save<D: Disk>(
     writer.finish()
 }
 
-/// What [`load`] found.
 #[derive(Debug, Default)]
 pub struct Loaded {
     /// The newest snapshot that is whole.
@@ -278,7 +272,6 @@ pub fn read<D: Disk>(disk: &mut D, path: &str) -> Result<Snapshot, SnapshotError
     content.map_err(failed)?.map_err(unusable)
 }
 
-/// Why a file that was read is no snapshot for this version.
 enum Unusable {
     Damaged(&'static str),
     Format(u32),

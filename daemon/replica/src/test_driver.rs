@@ -32,14 +32,13 @@ pub trait Apply {
     fn restore(&mut self, body: &[u8]);
 }
 
-/// How a call ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// The proposal took effect at `index`.
     Applied {
         /// Index of its entry.
         index: u64,
-        /// What [`Apply::apply`] said.
+        /// The reply of [`Apply::apply`].
         reply: Bytes,
     },
     /// Another leader's entry took its place: it never takes effect.
@@ -55,7 +54,6 @@ pub enum Answer {
     ReadFailed,
 }
 
-/// Why a drive stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum DriveError {
     /// A crash point was reached.

@@ -14,12 +14,12 @@ const WHOLE: &str = "urn:tiebeam:schema";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
-/// What a value breaks first.
+/// The first violation of a schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Where in the value: a JSON pointer.
+    /// A JSON pointer into the value.
     pub place: String,
-    /// Which rule of the schema: a JSON pointer.
+    /// A JSON pointer to the rule in the schema.
     pub rule: String,
 }
 
@@ -31,7 +31,7 @@ pub fn check(schema: &Value) -> Result<(), Invalid> {
     jsonschema::validator_for(schema).map(drop).map_err(|_| Invalid)
 }
 
-/// What `value` breaks first of `schema`.
+/// The first violation of `schema` by `value`.
 ///
 /// # Errors
 /// The schema is none.
@@ -40,8 +40,8 @@ pub fn first_finding(schema: &Value, value: &Value) -> Result<Option<Finding>, I
     Ok(finding(&checker, value))
 }
 
-/// What `value` breaks first of the part of `schema` at `pointer`; references in that part are
-/// those of the whole schema. The rule is told from the part on.
+/// The first violation of the subschema at `pointer`. Its references resolve against the whole
+/// schema, and the rule's pointer is relative to the subschema.
 ///
 /// # Errors
 /// The schema is none.

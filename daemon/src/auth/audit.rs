@@ -12,7 +12,7 @@ use tiebeam_proto::{
     time::Time,
 };
 
-/// How long facts are counted into one record, in milliseconds.
+/// Repeated facts are counted into one record for this long, in milliseconds.
 pub const WINDOW_MS: u64 = 10_000;
 /// Sources that get records of their own each minute.
 pub const SOURCES_MAX: usize = 100;
@@ -29,7 +29,6 @@ const OTHER_SOURCES: &str = "other sources";
 /// Characters that are kept of a source or object.
 const TEXT_CHARS_MAX: usize = 64;
 
-/// What happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AuditKind {
     /// Somebody logged in.
@@ -57,7 +56,6 @@ impl AuditKind {
 /// The fact, its source, its user, and what was denied.
 type Key = (AuditKind, String, Option<String>, Option<String>);
 
-/// What the node knows beside a fact.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AuditContext {
     /// The last applied entry, if the cluster takes the first fact of a kind at once.
@@ -83,7 +81,8 @@ pub struct AuditBuffer {
     /// Sources with records of their own in this minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
-    /// What got no record of its own: how many, and time and applied entry of the first.
+    /// The facts that got no record of their own: their count, and the time and applied index of
+    /// the first.
     rest: Option<(u64, Time, Option<u64>)>,
 }
 

@@ -17,13 +17,13 @@ use tokio::sync::OnceCell;
 
 /// Successes that are remembered: more than the users of any cluster at 100 bytes each.
 pub const ENTRIES_MAX: usize = 4096;
-/// How long a success is remembered, in milliseconds: 10 minutes.
+/// A successful login is cached for 10 minutes, in milliseconds.
 pub const AGE_MS: u64 = 600_000;
 
-/// What stands for credentials.
+/// A digest of the credentials.
 pub type CacheKey = [u8; 32];
 
-/// What flight a call was in, and how it ended.
+/// The result of a verification that concurrent calls shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SingleFlightResult {
     /// The credentials were found right some minutes ago.
@@ -32,7 +32,6 @@ pub enum SingleFlightResult {
     Verified(VerifyResult),
 }
 
-/// How a verification ended, for all who waited for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VerifyResult {
     /// The credentials are right.

@@ -35,20 +35,20 @@ use tiebeamd_front::service::{AuthMethod, Caller, ClientCertificate, Credentials
 use token::{Claims, TokenError};
 use tokio::sync::Semaphore;
 
-/// How often, and how far apart, a caller looks for room among the attempts of his source: 0.6 s
-/// together, so that with the wait for a turn to hash he is answered within 2 s.
+/// Retries of a caller whose source has too many logins in progress. They take 0.6 s together, so
+/// that with the hash queue the response comes within 2 s.
 const ROOM_TRIES: u32 = 30;
 const ROOM_PAUSE: Duration = Duration::from_millis(20);
 
-/// How many names of the machine's users are looked up at once, and how long one is waited for.
-/// The system may ask a directory server: one that hangs must not take the threads of all others.
+/// Limits on concurrent lookups of OS users, and their timeout. A hung directory server must not
+/// take all threads.
 const NAMES_MAX: usize = 2;
 const NAME_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a login waits until it is on disk.
+/// Timeout for a login's audit record to reach the disk.
 const NOTED_WAIT: Duration = Duration::from_millis(200);
 
-/// How a login by token is called in the audit trail.
+/// The audit trail's name for a login by token.
 const BEARER: &str = "bearer";
 
 /// The user that uid 0 is.
@@ -89,7 +89,6 @@ pub trait Users: Send + Sync {
 
 /// A caller who is known.
 pub struct Login {
-    /// Who it is, and how he proved it.
     pub caller: Caller,
     /// A hash of ours that is to take the place of his crypt hash.
     pub rehash: Option<Secret<String>>,
@@ -101,7 +100,7 @@ impl std::fmt::Debug for Login {
     }
 }
 
-/// Why a caller is not let in. It never says what was wrong: that would help who guesses.
+/// A refused login. It never says what was wrong, because that would help an attacker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// HTTP 401.
@@ -130,7 +129,7 @@ pub struct Authenticator {
     failures: Mutex<AuditBuffer>,
     /// Logins: collected apart, so that failures never push them out.
     logins: Mutex<AuditBuffer>,
-    /// Where it goes when it is complete.
+    /// The destination of complete audit records.
     observations: Arc<ObservationSpool>,
     started: Instant,
     os_name: fn(u32) -> Option<String>,
@@ -216,7 +215,8 @@ impl Authenticator {
         let password = Arc::new(password);
         let mut rehash_wanted = false;
         let verify = || async {
-            // Who finds no room is told so; nobody is called wrong without being verified.
+            // Above the limit the caller gets "busy", because an unverified password must not count
+            // as wrong.
             let Some(_attempt) = Attempt::begin(&self.throttle, user, &network).await else {
                 return VerifyResult::Busy;
             };

@@ -17,14 +17,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Longest password in bytes; the crypt hashes cost time with its length.
 pub const PASSWORD_BYTES_MAX: usize = 512;
-/// What argon2id costs.
 struct Cost {
     memory_kib: u32,
     passes: u32,
     lanes: u32,
 }
 
-/// What is made here, and the least that a ready hash must have.
+/// The cost of new hashes, and the minimum for imported ones.
 const COST: Cost = Cost { memory_kib: 19 * 1024, passes: 2, lanes: 1 };
 /// Most that a ready hash may ask for: about 0.3 s of one core.
 const COST_MAX: Cost = Cost { memory_kib: 128 * 1024, passes: 4, lanes: 4 };
@@ -34,7 +33,6 @@ const ROUNDS: std::ops::RangeInclusive<u32> = sha_crypt::Params::ROUNDS_MIN..=80
 /// Time that a verification waits for its turn; a login is answered within 2 s.
 const QUEUE: Duration = Duration::from_millis(1200);
 
-/// Why a ready hash is not taken, or a password not hashed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PasswordError {
     /// The password is empty or too long.
@@ -48,7 +46,6 @@ pub enum PasswordError {
     Bounds {
         /// The parameter, as it stands in the hash.
         name: &'static str,
-        /// What the hash has.
         found: u64,
         /// The least that is taken.
         min: u64,
@@ -63,7 +60,6 @@ pub enum PasswordError {
     Compute,
 }
 
-/// What a verification found.
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
 pub enum Verdict {
     /// The password is right.
@@ -94,9 +90,9 @@ pub fn check_ready_hash(text: &str) -> Result<(), PasswordError> {
 /// Hashes and verifies passwords, a few at a time.
 pub struct Passwords {
     turns: Arc<Semaphore>,
-    /// How long a turn is waited for.
+    /// Timeout in the queue for hashing.
     queue: Duration,
-    /// What is verified for a user who does not exist; nothing fits it.
+    /// A hash that matches nothing. It is verified for unknown users, so that they take as long.
     dummy: Arc<str>,
 }
 
@@ -351,7 +347,7 @@ fn crypt_text(
         push(word(*digest.get(a)?, *digest.get(b)?, *digest.get(c)?));
         triple = next(triple);
     }
-    // What is left over: two bytes of a SHA-256, the last one first, or one of a SHA-512.
+    // The remaining bytes: two of a SHA-256, in reverse order, or one of a SHA-512.
     match digest {
         [.., last] if digest.len() % 3 == 1 => push(word(0, 0, *last)),
         [.., before, last] => push(word(0, *last, *before)),

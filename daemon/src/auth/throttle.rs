@@ -62,7 +62,7 @@ struct Failures {
     number: u64,
 }
 
-/// Who failed lately, and what is being verified.
+/// Recent failures, and the verifications in progress.
 #[derive(Default)]
 pub struct LoginThrottle {
     failures: HashMap<Pair, Failures>,

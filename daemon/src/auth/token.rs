@@ -16,22 +16,20 @@ use serde::{Deserialize, Serialize};
 use tiebeam_core::expiry::Now;
 use tiebeam_core::{State, level};
 
-/// How long a token lives if nothing is asked for, in seconds: a working day.
+/// A token's default lifetime in seconds: a working day.
 pub const TTL_DEFAULT_S: u64 = 8 * 3600;
-/// How long a token may live, in seconds.
+/// A token's longest lifetime in seconds.
 pub const TTL_MAX_S: u64 = 24 * 3600;
 /// Longest token in bytes; ours have about 250.
 const TOKEN_BYTES_MAX: usize = 1024;
-/// What a token begins with.
+/// The prefix of every token.
 const PREFIX: &str = "tb1.";
 /// Stands between the id of a login and that of a session which was made from the login.
 const TIE: char = '/';
 
-/// What a token says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Claims {
-    /// Whose it is.
     pub user: String,
     /// The user's credential revision when it was issued.
     #[serde(rename = "revision")]
@@ -49,7 +47,7 @@ pub struct Claims {
     pub wall_offset_us: Option<i64>,
 }
 
-/// What ties a token to one browser.
+/// Binds a token to one browser.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bound {
     key_hash: String,
@@ -116,7 +114,7 @@ pub fn is_ended(state: &State, id: &str) -> bool {
     state.revoked.contains_key(id) || state.revoked.contains_key(root(id))
 }
 
-/// Why a token is not good. For a client all of these are 401.
+/// An invalid token. A client sees all of these as 401.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
     /// It has not the form of a token, or its mac does not fit.

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use tiebeam_core::observation::{CLOCK_SLACK_US, ObservedEvent};
 use tiebeam_proto::time::Time;
 
-/// How often it looks, and how often while this node is about to lead.
+/// The poll interval, and a shorter one while this node is about to lead.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_SOON: Duration = Duration::from_millis(2);
-/// How often this run notes that it is there.
+/// The interval at which this run records that it is alive.
 const TOUCH_EVERY: Duration = Duration::from_secs(5);
 /// A problem that lasts so long is told.
 const PROBLEM_AFTER: Duration = Duration::from_secs(10);

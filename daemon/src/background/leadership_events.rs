@@ -60,7 +60,7 @@ pub fn clock_step(engine: &Engine, step_us: i64) -> ObservedEvent {
     event("clock_step", engine.cluster.raft_id, step_us, text)
 }
 
-/// How long a member has not been heard, as far as this run knows.
+/// The time since this process last heard from a member.
 fn silence(engine: &Engine, member: u64) -> Duration {
     engine.cluster.since_last_contact(member).unwrap_or(engine.started.elapsed())
 }

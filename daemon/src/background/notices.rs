@@ -11,7 +11,7 @@ use std::time::Duration;
 use tiebeam_core::notice::Notice;
 use tiebeam_core::proposal::Body;
 
-/// How often a hand edit is offered to a master, and the pause between two times.
+/// The number of attempts to report a hand edit, and the pause between them.
 const TRIES: u32 = 60;
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -26,7 +26,7 @@ pub async fn clock(engine: &Engine) {
     }
     let off_s = clocks.own_off_us(&state).map(|off_us| off_us / 1_000_000);
     let known = state.clocks.get(&own).copied().unwrap_or_default();
-    // What was accepted of it has ended: off by as much once more, it is suspect once more.
+    // The accepted offset ends once the clock is right, so the same offset later is suspect again.
     let right = known.accepted_us.is_some() && clocks.is_right(&state);
     if known.suspect_s.is_some() != off_s.is_some() || right {
         propose_via_master(engine, Body::Notice(Notice::Clock { node: own, off_s, right })).await;

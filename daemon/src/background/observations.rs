@@ -15,7 +15,7 @@ use tiebeam_core::proposal::Body;
 const EVERY: Duration = Duration::from_secs(5);
 /// A fact about access waits this long for others, so that a flood makes few entries.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
-/// How soon that is tried again without a master.
+/// The retry interval while there is no master.
 const AGAIN: Duration = Duration::from_secs(1);
 /// Longest wait for an entry that is in the log to be applied here.
 const APPLY_WAIT: Duration = Duration::from_secs(5);

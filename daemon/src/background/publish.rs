@@ -22,7 +22,7 @@ use tiebeamd_store::durable;
 const COALESCE: Duration = Duration::from_millis(100);
 /// It rests this many times as long as a file took: a twentieth of a core.
 const PUBLISH_REST: u32 = 19;
-/// How often the file is compared with what was published.
+/// The interval for comparing the file with the published content.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
 /// Published and edited files that are kept, each.
 const KEPT: usize = 10;
@@ -31,7 +31,6 @@ pub const FOLDER: &str = "config";
 /// The published file.
 pub const FILE: &str = "cluster.yaml";
 
-/// Why a configuration could not be published.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
     /// A file could not be written.
@@ -42,8 +41,8 @@ pub enum PublishError {
     Folder(PathBuf, #[source] std::io::Error),
 }
 
-/// What was rendered of the children of each section, and of what content: most of a
-/// configuration is the same in the next revision.
+/// Caches the rendered children of each section by hash, because most of a configuration is
+/// unchanged in the next revision.
 #[derive(Default)]
 struct Pieces(BTreeMap<(Name, Name), (Hash, String)>);
 
@@ -161,7 +160,7 @@ fn aside_path(folder: &Path, seconds: u64) -> PathBuf {
 /// Publishes until the node stops.
 pub async fn publish(engine: Arc<Engine>) {
     let folder = engine.data.join(FOLDER);
-    // What was committed before this process started comes first.
+    // First apply everything that was committed before this process started.
     while !engine.cluster.is_caught_up() {
         tokio::select! {
             () = tokio::time::sleep(COALESCE) => {}
@@ -199,7 +198,7 @@ async fn publish_once(
     last: Option<(u64, String)>,
     pieces: &Arc<Mutex<Pieces>>,
 ) -> Option<(u64, String)> {
-    // What this daemon or an earlier one published is replaced below; what a person wrote is kept.
+    // A file that a daemon published is overwritten, and a hand-edited one is saved first.
     let is_own = |file: &[u8]| last.as_ref().is_some_and(|(_, text)| file == text.as_bytes());
     if std::fs::read(folder.join(FILE)).is_ok_and(|file| !is_own(&file) && is_edited(&file)) {
         keep_aside(engine, folder, last.as_ref().map_or(state.revision, |(revision, _)| *revision));

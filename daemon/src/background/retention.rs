@@ -13,7 +13,7 @@ use tiebeam_core::proposal::{Body, TruncateHistory};
 use tiebeam_proto::chain::{self, Hash};
 use tiebeam_proto::report;
 
-/// How often the history is measured. A segment of 64 MiB takes longer than that to fill.
+/// The interval for measuring the history. A segment of 64 MiB takes longer to fill.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Per cent of `history.bytes_max` from which on there is a warning.
@@ -59,7 +59,7 @@ fn is_nearly_full(bytes: u64, bytes_max: u64) -> bool {
 /// Proposes a higher floor if the history is over its bound.
 async fn cut(engine: &Arc<Engine>, bytes_max: u64) {
     let Some((floor_index, floor_previous)) = engine.history.floor_for(bytes_max) else { return };
-    // What was cut already counts until its files are gone.
+    // Truncated records still count until their files are deleted.
     if floor_index <= engine.applied.state().chain.floor_index {
         return;
     }
@@ -99,8 +99,8 @@ async fn prune_reads(engine: &Engine) {
     }
 }
 
-/// What to tell the operator while there is time: from 80 % on, until the first records go. A
-/// history that lives at its bound does what the settings ask for, and is no problem.
+/// Warns from 80 % of the limit until the first records are dropped. A history that stays at its
+/// limit after that works as configured, and is no problem.
 pub fn warning(engine: &Engine) -> Option<String> {
     let (bytes, bytes_max) = (engine.history.bytes(), bytes_max(engine));
     let uncut = engine.applied.state().chain.floor_index <= 1;

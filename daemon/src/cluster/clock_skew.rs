@@ -22,7 +22,6 @@ const SUSPECT_US: i64 = 60_000_000;
 /// Clocks of which the median says something.
 const QUORUM: usize = 3;
 
-/// What this node knows of the clocks.
 pub struct Clocks {
     own: u32,
     started: Instant,
@@ -53,7 +52,7 @@ impl Clocks {
         i64::try_from(self.started.elapsed().as_micros()).unwrap_or(i64::MAX)
     }
 
-    /// What is to be told of suspect clocks, this node's own first.
+    /// The warnings about suspect clocks, this node's first.
     pub fn warnings(&self, state: &State) -> Vec<String> {
         self.suspects(state, wall_now().0).into_iter().map(|one| one.text).collect()
     }
@@ -151,7 +150,7 @@ struct Suspect {
     text: String,
 }
 
-/// How a warning of this node's own clock begins.
+/// The prefix of the warning about this node's own clock.
 const OWN: &str = "clock: the wall clock of this node";
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use tokio::sync::oneshot;
 
-/// Who waits for which index.
 #[derive(Default)]
 pub struct CommitWaiters(Mutex<Waiting>);
 
@@ -20,8 +19,8 @@ impl CommitWaiters {
     pub fn wait(&self, index: u64) -> oneshot::Receiver<()> {
         let (tell, told) = oneshot::channel();
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Who gave up waiting goes: a member that stands still would keep all of them here. All
-        // wait for as long, so these are the first.
+        // Drop abandoned waiters, which a stalled member would keep here. All have the same
+        // timeout, so they are at the front.
         while waiting.by_index.first_entry().is_some_and(|first| first.get().is_closed()) {
             waiting.by_index.pop_first();
         }

@@ -46,16 +46,15 @@ use tokio::sync::{Notify, watch};
 pub const FRAME_RAFT: u8 = 1;
 /// A member's report to its master.
 pub const FRAME_REPORT: u8 = 2;
-/// What the master tells the members of each other's histories.
+/// The master's report of the members' durable histories.
 pub const FRAME_HISTORIES: u8 = 3;
-/// Why a member stops.
+/// A member's stop reason.
 pub const FRAME_WORDS: u8 = 4;
-/// How long a member that fails waits for its last words to leave.
+/// Timeout for sending the stop reason of a failing member.
 const WORDS_WAIT: Duration = Duration::from_millis(200);
-/// How often the master looks who is online while somebody waits for a commit.
+/// The master polls the members' liveness at this interval while a commit is awaited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What this node knows of its cluster.
 pub struct Cluster {
     /// This node in raft.
     pub raft_id: u64,
@@ -80,7 +79,7 @@ pub struct Cluster {
     reported: Notify,
     /// The number of the cluster key that State names, if it is here; else 0.
     key: AtomicU64,
-    /// Which key of State's this master misses, and since when.
+    /// The number of the cluster key that this master lacks, and since when.
     misses_key: Mutex<Option<(u32, Instant)>>,
     /// The members' wall clocks.
     pub clocks: Clocks,
@@ -88,11 +87,10 @@ pub struct Cluster {
     pub passed: ForwardedCalls,
     /// Snapshots that members fetch from this node.
     pub given: OpenSnapshots,
-    /// Why members stopped.
     pub words: stop_reason::StopNotices,
 }
 
-/// What the raft thread needs of the cluster; it must not see the rest.
+/// The raft thread's access to the peers. It must not see the rest of the cluster.
 pub struct ClusterOutbox(pub Arc<Cluster>);
 
 impl Outbox for ClusterOutbox {
@@ -173,7 +171,7 @@ impl Cluster {
         Now { clock_us: self.applied.clock_us(), wall }
     }
 
-    /// What a node knows before it has heard anything.
+    /// The view of a node that has not heard from any peer yet.
     pub fn new(
         raft_id: u64,
         cluster_id: String,
@@ -264,7 +262,7 @@ impl Cluster {
         self.peers.get().is_some_and(|peers| peers.has_left(raft_id))
     }
 
-    /// How long ago a member was last heard.
+    /// The time since the last message from a member.
     pub fn since_last_contact(&self, raft_id: u64) -> Option<Duration> {
         self.peers.get()?.last_contact(raft_id).map(|at| at.elapsed())
     }
@@ -285,19 +283,19 @@ impl Cluster {
         }
     }
 
-    /// What a member last reported, to whichever master.
+    /// A member's last report, to any master.
     pub fn report_of(&self, raft_id: u64) -> Option<MemberReport> {
         lock(&self.reports).get(&raft_id).copied()
     }
 
-    /// What a member that is online reported to this master, in its own term.
+    /// An online member's last report to this master in its current term.
     pub fn newest_report(&self, raft_id: u64) -> Option<MemberReport> {
         let term = self.role.borrow().term;
         let report = self.report_of(raft_id).filter(|report| report.term == term);
         report.filter(|_| self.is_online(raft_id))
     }
 
-    /// What the master knows of a member, in its own term.
+    /// A member's progress as the master knows it in this term.
     fn heard(&self, raft_id: u64, term: u64) -> MemberProgress {
         let report = self.report_of(raft_id).filter(|report| report.term == term);
         MemberProgress {
@@ -338,7 +336,7 @@ impl Cluster {
         self.key.store(number, Ordering::Relaxed);
     }
 
-    /// What [`Cluster::note_key`] noted.
+    /// The value from [`Cluster::note_key`].
     pub fn key(&self) -> u64 {
         self.key.load(Ordering::Relaxed)
     }
@@ -351,7 +349,7 @@ impl Cluster {
         noted.map(|(_, since)| since.elapsed())
     }
 
-    /// What this master knows of the members in a term.
+    /// The members' progress as the master knows it in this term.
     pub fn member_view(&self, term: u64) -> impl MemberView {
         move |raft_id| self.heard(raft_id, term)
     }
@@ -421,7 +419,7 @@ impl Cluster {
     /// is told, because the next leader may not be known here yet.
     pub fn leave(&self, report: MemberReport) {
         let Some(peers) = self.peers.get() else { return };
-        // What it has applied counts only if it has caught up with what was there at its start.
+        // The applied index counts only once this node has caught up after its start.
         let term = if self.is_caught_up() { self.role.borrow().term } else { 0 };
         let last = MemberReport { term, leaving: true, ..report }.encode();
         for member in self.others() {
@@ -445,7 +443,7 @@ impl Cluster {
         if self.others().is_empty() { Duration::ZERO } else { WORDS_WAIT }
     }
 
-    /// What each member has durably in its history, as it said, and `own` of this node.
+    /// The durable range of each member's history, with `own` for this node.
     pub fn histories(&self, own: MemberReport) -> Histories {
         let held = |report: &MemberReport| DurableRange {
             from: report.history_from,

@@ -97,7 +97,7 @@ impl MemberReport {
     }
 }
 
-/// What each member has durably in its history, as the master tells it.
+/// The durable range of each member's history, as the master broadcasts it.
 pub struct Histories(pub BTreeMap<u64, DurableRange>);
 
 impl Histories {

@@ -12,7 +12,6 @@ pub const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// Bytes of an answer: a call's, the text of a file, the digests of a million outputs.
 pub const ANSWER_BYTES_MAX: usize = 128 << 20;
 
-/// Why a member did not give what it was asked for.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteError {
     /// There is nobody to ask.
@@ -32,7 +31,6 @@ pub enum RemoteError {
     Status {
         /// The status.
         status: u16,
-        /// What it said.
         text: String,
     },
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, snapshot_path};
 
-/// How long a file stays open after a piece of it: one that was removed takes room until then.
+/// A file stays open this long after its last read. A deleted file uses disk space until then.
 pub const KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// The files by index, and when each was asked for last.

@@ -5,19 +5,18 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_proto::time::Time;
 
-/// Why a member cannot go on counts for so long.
+/// A member's stop reason is valid for this long.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 /// That somebody stops it counts for so long: then it is gone, or has come back.
 const STOPS_FOR: Duration = Duration::from_millis(1_500);
 /// Bytes of a reason: it becomes a record.
 const TEXT_BYTES_MAX: usize = 300;
 
-/// Why a member stops.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopNotice {
     /// When, by its own clock.
     pub time: Time,
-    /// Why it cannot go on; empty if somebody stopped it.
+    /// The fatal error; empty after a normal stop.
     pub why: String,
 }
 
@@ -49,7 +48,7 @@ impl StopNotices {
         heard.insert(from, (Instant::now(), words));
     }
 
-    /// What a member said, if that is not long ago.
+    /// A member's stop notice, if it is recent.
     pub fn of(&self, member: u64) -> Option<StopNotice> {
         let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, words) = heard.get(&member)?;

@@ -13,7 +13,7 @@ pub fn nodes_path() -> tiebeam_core::Path {
     tiebeam_core::path::path(&["nodes"])
 }
 
-/// How much a node is wanted as the master; 0 for never.
+/// A node's preference as master; 0 for never.
 pub fn affinity(state: &State, node: u32) -> i64 {
     let value = state.config.value(&State::node_path(node).child("affinity"));
     value.and_then(|value| value.as_i64()).unwrap_or(1)
@@ -29,7 +29,7 @@ pub fn is_only_voter(state: &State, node: u32) -> bool {
     state.voters().all(|(voter, _)| voter == node) && state.voters().next().is_some()
 }
 
-/// How well a voter would do as the next master; what comes first counts first.
+/// A voter's rank as the next master. Earlier fields weigh more.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Fitness {
     /// It may lead, and did not say that it cannot.

@@ -12,7 +12,6 @@ use tiebeamd_front::service::Call;
 const LIFE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(120));
 const PER_USER_MAX: usize = 64;
 
-/// What a code allows.
 pub struct Grant {
     /// The call that asked for the code.
     pub call: Call,

@@ -50,7 +50,6 @@ use tokio_util::sync::CancellationToken;
 pub struct Engine {
     /// The data folder.
     pub data: PathBuf,
-    /// Who this node is.
     pub identity: Identity,
     /// The node's own settings.
     pub settings: ArcSwap<Settings>,
@@ -62,7 +61,7 @@ pub struct Engine {
     pub proposer: Proposer,
     /// The other members.
     pub cluster: Arc<crate::cluster::Cluster>,
-    /// What other members last said of themselves, by node id.
+    /// The last facts of the other members, by node id.
     pub members_facts: ArcSwap<std::collections::BTreeMap<u32, serde_json::Value>>,
     /// This node's part.
     pub role: watch::Receiver<Role>,
@@ -70,7 +69,6 @@ pub struct Engine {
     pub history: History,
     /// The history's thread.
     pub history_thread: HistoryHandle,
-    /// What the job files' thread counts.
     pub job_files: Arc<tiebeamd_store::jobfile::Metrics>,
     /// Processes on this node.
     pub host: Host,
@@ -78,11 +76,11 @@ pub struct Engine {
     pub probe: probe::Probe,
     /// This member's firmware files.
     pub image_store: Arc<tiebeamd_store::images::ImageStore>,
-    /// What this master owes and could not do.
+    /// The errors of work that this master retries.
     pub retry_errors: retry_errors::RetryErrors,
     /// The console's codes.
     pub codes: login_codes::LoginCodes,
-    /// What this node saw and the cluster may not know yet.
+    /// The observations that the cluster may not have yet.
     pub observations: Arc<ObservationSpool>,
     /// Logins.
     pub auth: Authenticator,
@@ -92,15 +90,13 @@ pub struct Engine {
     pub volatile: VolatileResults,
     /// Subscriptions that are polled.
     pub subscriptions: subscriptions::Subscriptions,
-    /// How many calls wait.
     pub waiting: Arc<WaitLimits>,
-    /// Where the jobs of each account begin.
+    /// The first job of each account.
     pub first_jobs: accounts::FirstJobs,
     /// Bytes of large parameters that each user's reads put into the history.
     pub read_parameters: quota::Quota,
     /// Logouts of each user while State has little room for more.
     pub logouts: quota::Quota,
-    /// What was published.
     pub published: Published,
     /// Room on the disk.
     pub space: Arc<DiskSpace>,

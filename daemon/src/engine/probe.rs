@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 const FOLDER: &str = "probe";
 /// Surveys at once: each holds its devices in memory.
 const SURVEYS_MAX: usize = 256;
-/// What the probe gets beyond a survey's own time.
+/// The probe's timeout beyond a survey's own.
 pub const MARGIN: Duration = Duration::from_secs(4);
 
 /// A request on its way: its number, its line, and where the answer goes.

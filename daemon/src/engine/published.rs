@@ -2,7 +2,6 @@
 
 use tokio::sync::watch;
 
-/// Which revision is published here.
 pub struct Published {
     revision: watch::Sender<u64>,
 }

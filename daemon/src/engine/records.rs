@@ -52,9 +52,8 @@ impl Engine {
     }
 }
 
-/// What is found in a history that may have a gap: what lies in one is not known here, and that is
-/// not the same as never having been. Gaps are looked at first: one that is filled between the two
-/// looks has what was missed, and none that opens later takes anything away.
+/// Looks a record up, and tells "never existed" from "may be in a gap". Gaps are read before the
+/// lookup: a gap that is filled in between has the record, and a later gap removes nothing.
 fn found_or_missing<T>(
     has_gap: impl FnOnce() -> bool,
     lookup: impl FnOnce() -> Result<Option<T>, Unreadable>,
@@ -125,7 +124,7 @@ pub fn full_tree(engine: &Engine, revision: u64) -> Result<Option<TreeRecord>, H
     engine.history.full_tree(revision)
 }
 
-/// What became known of a job after its record was final.
+/// The facts that were added after the job's record was final.
 pub fn addenda(engine: &Engine, id: &str) -> Vec<Value> {
     let found = engine.history.addenda(id).unwrap_or_default();
     found.iter().filter_map(|archived| serde_json::from_slice(&archived.canonical).ok()).collect()

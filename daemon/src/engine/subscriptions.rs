@@ -21,7 +21,6 @@ const IDLE: Duration = Duration::from_secs(2 * POLL_S);
 /// Jobs that a filter may name.
 const JOBS_MAX: usize = 1_000;
 
-/// Which events a subscriber wants.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Filter {
     jobs: Jobs,
@@ -164,7 +163,6 @@ pub fn cursor_text(cursor: (u64, u32)) -> String {
     format!("{}.{}", cursor.0, cursor.1)
 }
 
-/// How far a subscriber has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SubscriberCursor {
     /// The last event.
@@ -221,7 +219,7 @@ impl Subscriptions {
         Ok(id)
     }
 
-    /// What this user subscribed to, and how far it was read.
+    /// The filter and the cursor of this user's subscription.
     ///
     /// # Errors
     /// There is no such subscription.

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_proto::ResultObject;
 
-/// How long a result is kept.
+/// The lifetime of a result.
 const AGE: Duration = Duration::from_secs(300);
 /// Results kept at once of each sort (see [`VolatileResults::keep`]).
 const KEPT_MAX: usize = 1_000;

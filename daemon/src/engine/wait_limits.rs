@@ -48,7 +48,7 @@ impl WaitLimits {
         Ok(WaitPermit { waiting: self.clone(), user: user.to_owned() })
     }
 
-    /// How many calls wait now.
+    /// The number of waiting calls.
     pub fn count(&self) -> usize {
         self.counts().all
     }

@@ -22,15 +22,14 @@ use tiebeamd_store::durable::{self, DurableError};
 pub const CA_CERTIFICATE: &str = "ca.crt";
 /// The node's certificate, in the keys folder.
 pub const NODE_CERTIFICATE: &str = "node.crt";
-/// How long the CA's certificate is valid, in days.
+/// The lifetime of the CA certificate, in days.
 pub const CA_DAYS: u64 = 20 * 365;
-/// How long a node's or user's certificate is valid, in days.
+/// The lifetime of a node's or user's certificate, in days.
 pub const LEAF_DAYS: u64 = 365;
-/// How far back a certificate's life begins, in days: clocks of machines differ.
+/// Certificates are backdated by this many days, because machines' clocks differ.
 const BACKDATED_DAYS: u64 = 1;
-/// How much further back the authority begins. If the clock was ahead at `init`, node certificates
-/// renew themselves once it is right, but the authority never does. A certificate that a clock
-/// behind by as much signs has not yet ended.
+/// The CA is backdated further, because it cannot renew itself if the clock was ahead at `init`. A
+/// node certificate that is signed this far in the past has not expired yet.
 const CA_BACKDATED_DAYS: u32 = 300;
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -57,7 +56,6 @@ pub enum CaError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },

@@ -25,7 +25,7 @@ pub const CHAIN_MAX: usize = 10;
 /// The scheme of the URIs that name nodes and users.
 const SCHEME: &str = "tiebeam://";
 
-/// What is wrong with a certificate, its key or its CA; `field` names the `cert_update` parameter.
+/// A fault in a certificate, its key or its CA. `field` names the parameter of `cert_update`.
 #[derive(Debug, thiserror::Error)]
 pub enum CertError {
     /// The key is not a private key in PEM.
@@ -36,7 +36,6 @@ pub enum CertError {
     Malformed {
         /// `cert` or `ca`.
         field: &'static str,
-        /// What is wrong.
         reason: String,
     },
     /// The key has a passphrase, which nobody could type when a node starts.
@@ -47,14 +46,10 @@ pub enum CertError {
     Curve,
     /// The certificate is of an old form, without the names that clients look at.
     #[error("{subject} is a certificate of version 1: have one of version 3 issued (-extfile)")]
-    Version {
-        /// Whose.
-        subject: String,
-    },
-    /// Who issued the certificate is not known, so clients may not get from it to their authority.
+    Version { subject: String },
+    /// The issuer is unknown, so clients may be unable to build the chain.
     #[error("{subject} was issued by {issuer}, whose certificate is not in `cert`")]
     Issuer {
-        /// Whose.
         subject: String,
         /// By whom.
         issuer: String,
@@ -65,7 +60,6 @@ pub enum CertError {
     /// A certificate's time is over.
     #[error("{subject} expired at {at}")]
     Expired {
-        /// Whose.
         subject: String,
         /// When.
         at: Time,
@@ -73,7 +67,6 @@ pub enum CertError {
     /// A certificate's time has not come.
     #[error("{subject} is not valid before {at}")]
     NotYetValid {
-        /// Whose.
         subject: String,
         /// When it will be.
         at: Time,
@@ -89,7 +82,6 @@ pub enum CertError {
     Chain {
         /// `ca`, or `cert` if the chain itself is broken.
         anchor: &'static str,
-        /// What the verifier said.
         reason: String,
     },
 }
@@ -112,7 +104,6 @@ impl CertError {
     }
 }
 
-/// What a certificate says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Summary {
     /// The subject's distinguished name.
@@ -133,7 +124,6 @@ pub struct Summary {
     pub key_hash: String,
 }
 
-/// Who the holder of a verified certificate is in this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Holder {
     /// A member (or one that was: State knows).
@@ -181,7 +171,7 @@ impl Summary {
         read(certificate, "cert")
     }
 
-    /// Who the holder is; the certificate must have been verified before.
+    /// The certificate's holder. The certificate must have been verified.
     ///
     /// A `tiebeam:` URI decides; more than one of them is nobody, so that a node certificate never
     /// logs a user in. Without one the common name is the user.
@@ -280,7 +270,7 @@ pub fn certified_key(
     })
 }
 
-/// Where the chain of a certificate must lead.
+/// The trust anchor of a chain.
 #[derive(Clone, Copy, Debug)]
 pub enum Anchor<'a> {
     /// To one of these certificates, PEM.
@@ -291,8 +281,8 @@ pub enum Anchor<'a> {
     Unchecked,
 }
 
-/// What clients are given: `cert`, and behind it the links of `ca` that lead on from it. Of an
-/// authority that signed itself clients have the certificate.
+/// The chain for clients: `cert`, followed by its intermediates from `ca`. A self-signed root is
+/// left out, because clients have it.
 ///
 /// # Errors
 /// One of them is no certificate in PEM.
@@ -415,7 +405,7 @@ fn authorities(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
     Ok(if roots.is_empty() { all } else { roots })
 }
 
-/// Which of these names a certificate that clients are given does not cover.
+/// The names that the clients' certificate does not cover.
 ///
 /// # Errors
 /// The text is not a chain of certificates.

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use tiebeam_replica::env::{Disk, DiskError, FileId, OpenMode, Rng};
 use tiebeamd_store::durable;
 
-/// How long a write waits for room. The node measures each second, and then releases its reserve.
+/// A write waits this long for disk space. The node measures each second, and then releases its
+/// reserve.
 const ROOM_WAIT: Duration = Duration::from_secs(3);
 const ROOM_AGAIN: Duration = Duration::from_millis(100);
 

@@ -20,7 +20,6 @@ const ROOM_OF_RESERVE: u64 = 4;
 /// The reserve is at most this part of the disk: on a small one there would never be room for it.
 const RESERVE_SHARE: u64 = 8;
 
-/// What is known of the room.
 pub struct DiskSpace {
     data: PathBuf,
     enough: AtomicBool,

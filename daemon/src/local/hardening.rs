@@ -24,13 +24,11 @@ use std::{
 /// group. The group may pass through: the unix socket in it is the group's.
 const MODE_REFUSED: u32 = 0o067;
 
-/// Why the daemon does not start here.
 #[derive(Debug, thiserror::Error)]
 pub enum HygieneError {
     /// The kernel refused to protect this process.
     #[error("cannot {operation} for this process")]
     Process {
-        /// What was tried.
         operation: &'static str,
         /// The kernel's reason.
         #[source]
@@ -45,12 +43,9 @@ pub enum HygieneError {
         #[source]
         source: io::Error,
     },
-    /// What the settings name as data folder is something else.
+    /// The configured data directory is not a directory.
     #[error("{} is not a folder", path.display())]
-    NoFolder {
-        /// What was named.
-        path: PathBuf,
-    },
+    NoFolder { path: PathBuf },
     /// The data folder belongs to another user.
     #[error(
         "the data folder {} belongs to uid {owner}, and the daemon runs as uid {own}: \

@@ -22,7 +22,6 @@ pub const FORMAT: u32 = 1;
 /// Largest incarnation: a raft id has 16 bits for it.
 pub const INCARNATION_MAX: u32 = 0xffff;
 
-/// Who this node is.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
@@ -32,7 +31,7 @@ pub struct Identity {
     pub cluster_id: String,
     /// The node's id; users see only this one.
     pub node_id: u32,
-    /// How often a node with this id has joined; the first is 1.
+    /// Counts the joins of this node id, from 1.
     pub incarnation: u32,
     /// The node's name.
     pub name: String,
@@ -49,7 +48,6 @@ pub enum IdentityError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },
@@ -64,7 +62,6 @@ pub enum IdentityError {
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         reason: String,
     },
 }

@@ -13,13 +13,12 @@ use tiebeamd_store::durable;
 
 /// The file below the data folder.
 const NAME: &str = "last-run";
-/// How long an end waits for its own note: the disk may be what fails.
+/// Timeout for writing `last-run`. A hung disk may be the reason for the exit.
 const PATIENCE: Duration = Duration::from_millis(200);
 
-/// Where this run notes its end.
+/// The path of `last-run`.
 static FILE: OnceLock<PathBuf> = OnceLock::new();
 
-/// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LastRun {
     /// There was none.
@@ -46,7 +45,7 @@ impl LastRun {
         }
     }
 
-    /// What it means, for people.
+    /// The description for people.
     pub fn text(&self) -> String {
         match self {
             LastRun::None => "for the first time".to_owned(),

@@ -56,7 +56,7 @@ struct PendingRows {
     file: String,
     next: u64,
     rows: VecDeque<ObservationRow>,
-    /// What came when there was no room: one row for each kind of fact.
+    /// Facts that overflowed the spool, as one count for each kind.
     counts: BTreeMap<String, AuditRecord>,
     /// Bytes in the file.
     bytes: usize,
@@ -152,7 +152,7 @@ impl ObservationSpool {
         !self.failed.load(Ordering::Relaxed)
     }
 
-    /// How many rows wait.
+    /// The number of pending rows.
     pub fn count(&self) -> usize {
         let waiting = self.waiting();
         waiting.rows.len() + waiting.counts.len()

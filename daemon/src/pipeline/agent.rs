@@ -23,7 +23,7 @@ use tiebeamd_host::{CommandEnd, CommandSpec, CommandStart, Fence, HostError, Pro
 
 /// Pause between two looks whether this node has caught up.
 const POLL_AGAIN: Duration = Duration::from_millis(20);
-/// How often the journal is swept.
+/// The interval for deleting old journals.
 const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 
 /// The agent, shared with the tasks that tend commands.
@@ -121,8 +121,8 @@ async fn carry_out(engine: &Engine, tracker: &CommandTracker, next: AgentAction)
     }
 }
 
-/// What keeps an output from being found by trying, should it be erased. A cluster below that level
-/// would lose it.
+/// A salt, so that an erased output cannot be guessed from its hash. A cluster below that feature
+/// level would drop it.
 fn salt(engine: &Engine) -> Option<String> {
     let is_kept = engine.applied.state().feature_level >= level::RECORDED;
     let random = is_kept.then(random::<16>)?.ok()?;

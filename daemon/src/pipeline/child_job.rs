@@ -127,7 +127,7 @@ async fn start(engine: &Arc<Engine>, sequence: u64, part: ChildJob) -> Result<St
                 return Err(JobError::Declined(error.message));
             }
             Err(error) if !is_passing(&error) => return Err(JobError::Failed(error.message)),
-            // What this run comes to is lost; the next master makes it again.
+            // This run's result is discarded, and the next master repeats the run.
             Err(error) if !engine.role.borrow().leads => {
                 return Err(JobError::Indeterminate(error.message));
             }
@@ -141,7 +141,7 @@ pub(crate) fn is_passing(error: &RpcError) -> bool {
     matches!(error.code, ErrorCode::NoMaster | ErrorCode::TooBusy | ErrorCode::OutcomeUnknown)
 }
 
-/// Why no further part is to be started, if there is a reason.
+/// The reason to start no further child job, if there is one.
 fn reason_to_stop(engine: &Engine, sequence: u64) -> Option<JobError> {
     JobError::to_stop(engine.applied.state().jobs.get(&sequence)?, engine.applied.clock_us())
 }

@@ -87,8 +87,8 @@ async fn expire_at(engine: &Engine, (job, key): (u64, &str), due_us: u64) -> Res
     Ok(())
 }
 
-/// How the node of a command is seen, which has been asked for since `begun`. A job that is to stop
-/// waits for no node: the log says why its command does not begin any more.
+/// The liveness of a command's node, which is awaited since `begun`. A job that is being stopped
+/// waits for no node, because the log will refuse its command.
 fn presence(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) -> Presence {
     let state = engine.applied.state();
     let online = !engine.cluster.is_offline(request.node)
@@ -105,7 +105,7 @@ async fn stays_away(engine: &Engine, job: u64, request: &CommandRequest, begun: 
     }
 }
 
-/// What a job says of a failure that only this node's log explains.
+/// Logs an internal error, and returns a job error that points to the log.
 pub fn failed(what: &str, error: &dyn std::error::Error) -> JobError {
     tracing::error!(error = %report::chain(error), "cannot {what}");
     JobError::Failed(format!("cannot {what}"))

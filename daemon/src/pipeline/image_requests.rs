@@ -63,7 +63,8 @@ pub async fn handle_locally(engine: &Engine, request: ImageRequest) -> Result<Va
     done.map_err(|error| error.to_string())
 }
 
-/// What an attempt's marks are called. A restored cluster may number its jobs anew.
+/// The name of an attempt's marks. It has more than the job's id, because a restored cluster may
+/// reuse ids.
 pub fn mark_name(engine: &Engine, Attempt { job, nth }: Attempt) -> String {
     format!("{}-{job}-{nth}", engine.applied.state().cluster.incarnation)
 }

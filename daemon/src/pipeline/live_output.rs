@@ -22,7 +22,6 @@ pub const PIECE_BYTES: usize = 1 << 20;
 /// Longest wait for a node.
 const NODE_WAIT: Duration = Duration::from_secs(1);
 
-/// What a node is asked for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LiveOutputRequest {
     /// The job's id.
@@ -86,7 +85,7 @@ pub async fn read_local(engine: &Engine, wanted: &LiveOutputRequest) -> Option<L
     Some(LiveOutput { output_bytes: tail.offset, output: text_of(&tail.bytes) })
 }
 
-/// What a running command has printed from an offset on; `None` if its node does not answer.
+/// A running command's output from an offset on; `None` if its node does not respond.
 pub async fn piece(
     engine: &Engine,
     node: u32,
@@ -125,7 +124,7 @@ fn text_of(bytes: &[u8]) -> String {
     String::from_utf8_lossy(whole.get(..end).unwrap_or_default()).into_owned()
 }
 
-/// What a command on a member has printed so far.
+/// The output so far of a command on a member.
 async fn live_output(
     cluster: &Cluster,
     member: u64,

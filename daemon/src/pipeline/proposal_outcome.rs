@@ -3,11 +3,11 @@
 use crate::state::proposer::{ProposalResult, ProposeError};
 use tiebeam_executor::run::ProposalOutcome;
 
-/// What the log said, in the executor's words.
+/// Translates a proposal's result into the executor's type.
 pub fn proposal_outcome(answer: &ProposalResult) -> ProposalOutcome<'_> {
     match answer {
         Ok(answer) => ProposalOutcome::Answered(answer),
-        // What is too long comes to its end by its deadline; meanwhile it is not hurried.
+        // An oversized proposal is retried like a busy one, and its job ends by its deadline.
         Err(ProposeError::TooBusy | ProposeError::TooLong) => ProposalOutcome::TooBusy,
         Err(ProposeError::NotMaster) => ProposalOutcome::NotMaster,
         Err(ProposeError::Unknown) => ProposalOutcome::Unknown,

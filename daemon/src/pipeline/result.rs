@@ -23,8 +23,8 @@ pub fn visible(engine: &Engine, user: &str, id: &str) -> Result<(Arc<JobRecord>,
     shown(&engine.viewer(user), id, engine.job(id))
 }
 
-/// What was found, for `user`. Who does not see every job is told the same of all that is not
-/// theirs to see: that the history could not be read for one id would tell it from a hidden one.
+/// Filters a lookup for `user`. A user who cannot see all jobs gets one response for hidden,
+/// missing and unreadable jobs, so that none can be told apart.
 fn shown(
     viewer: &Viewer,
     id: &str,

@@ -22,7 +22,7 @@ use tiebeam_executor::scheduler::{
 use tiebeam_proto::{Outcome, time::Time};
 use tokio::sync::watch;
 
-/// What a function gets to say what is known of its commands once they are not waited for.
+/// After its commands are given up, a function has this long to return their known results.
 const LAST_WORD: Duration = Duration::from_millis(250);
 
 /// The conductor, shared with the tasks that run jobs.
@@ -51,7 +51,7 @@ pub async fn run(engine: Arc<Engine>) {
         match round.rest {
             NextWakeup::For(us) => tokio::time::sleep(Duration::from_micros(us)).await,
             NextWakeup::OnNotify(us) => tokio::select! {
-                // Who leads is the master once it has applied the first entry of its term.
+                // A leader becomes the master once it has applied the first entry of its term.
                 _ = due.changed(), if role.borrow().leads => {}
                 _ = role.changed() => {}
                 () = tokio::time::sleep(Duration::from_micros(us)) => {}

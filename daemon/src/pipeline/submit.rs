@@ -181,7 +181,7 @@ pub async fn volatile(
     Ok(result)
 }
 
-/// Who asks for a job, and from where.
+/// The user and the source of a job call.
 struct Submitter {
     user: String,
     source: String,

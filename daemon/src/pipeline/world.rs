@@ -56,13 +56,12 @@ static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new((cores / 2).clamp(2, 4))
 });
 
-/// What a member gets beyond an election timeout to take leadership over.
+/// A member has an election timeout and this margin to take over leadership.
 const HAND_OVER_MARGIN: Duration = Duration::from_millis(200);
 
-/// What the world of a run has to know of its job.
 #[derive(Clone, Debug)]
 pub struct WorldFacts {
-    /// What salts of commitments are made from.
+    /// The seed of the commitments' salts.
     pub nonce: String,
     /// Of a job that is in State and may run commands.
     pub live: Option<LiveJob>,

@@ -19,7 +19,6 @@ use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
 use tiebeamd_store::history::{HistoryError, Report, verify_behind, verify_segments};
 
-/// Why a folder cannot be checked.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// A daemon runs on it, or it is not the caller's.
@@ -134,7 +133,7 @@ fn check_snapshots(data: &Path) -> Result<(bool, Option<Newest>), CheckError> {
     let mut sound = true;
     let names = disk.list(SNAPSHOT_FOLDER).unwrap_or_default();
     let mut newest: Option<Newest> = None;
-    // What a stop left of one that was written or fetched is none yet.
+    // A file that was still being written or fetched is not a snapshot.
     for name in names.iter().filter(|name| name.starts_with("snap-")) {
         let path = format!("{SNAPSHOT_FOLDER}/{name}");
         match snapshot::read(&mut disk, &path) {
@@ -285,7 +284,7 @@ fn check_ends(
     Ok(wrong.is_none())
 }
 
-/// What the history has that snapshot and log do not lead to.
+/// Reports records in the history that snapshot and log do not produce.
 fn beyond(replayed: &Replayed, history: &Report) -> Option<String> {
     let chain = replayed.head().index;
     if history.to > chain {

@@ -16,13 +16,12 @@ const STATUS: &str = "node_damage";
 
 /// The service of a damaged node.
 pub struct Damaged {
-    /// Who this node is.
     pub node_id: u32,
-    /// What was found, as one line.
+    /// The damage, in one line.
     pub found: String,
 }
 
-/// What whoever reads it is to do.
+/// The way out for the operator.
 const HINT: &str = "tiebeamd check shows the places. One of several nodes: node_remove on another \
                     one, then tiebeamd join with an empty data folder. A single node: put back a \
                     copy of the data folder, or tiebeamd restore with a backup";

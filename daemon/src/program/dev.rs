@@ -31,22 +31,20 @@ const NODES_MAX: u32 = 7;
 /// Seconds until all nodes must be ready.
 const READY_S: u32 = 60;
 
-/// What `dev` was asked for.
 #[derive(Clone, Debug)]
 pub struct Dev {
-    /// How many nodes; those that are there, or three, if absent.
+    /// The number of nodes. The default is those that exist, or three.
     pub nodes: Option<u32>,
-    /// Where their data goes; a temporary folder if absent.
+    /// The data directory. The default is a temporary one.
     pub data: Option<PathBuf>,
-    /// Where the first node listens; the others have the next addresses and the same port.
+    /// The first node's address. The others get the following addresses with the same port.
     pub listen: SocketAddr,
-    /// What to run once the cluster is up.
+    /// A command to run once the cluster is up.
     pub exec: Option<String>,
     /// The folder with the console's files, in place of the embedded ones.
     pub console: Option<PathBuf>,
 }
 
-/// Why there is no cluster, or why it ended.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
     /// Too many nodes, or none.
@@ -99,7 +97,7 @@ struct Folder {
 }
 
 impl Folder {
-    /// What a node said before it failed is in a file here, and the error names it.
+    /// Keeps the directory if a node did not start, because the error points to its log.
     fn keep_for(&mut self, error: &DevError) {
         self.temporary &= !matches!(error, DevError::NotReady(_));
     }
@@ -108,7 +106,7 @@ impl Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if self.temporary {
-            // What is left is in the system's folder for temporary files.
+            // A leftover is harmless in the system's temporary directory.
             let _ = std::fs::remove_dir_all(&self.path);
         }
     }
@@ -169,7 +167,7 @@ fn folder(asked: &Dev) -> Result<Folder, DevError> {
     Ok(Folder { path, temporary })
 }
 
-/// Where the node with this id listens: the first one's address, further on.
+/// The address of the node with this id, counted from the first node's.
 fn address_of(asked: &Dev, id: u32) -> Result<SocketAddr, DevError> {
     let wrong = || DevError::Addresses(asked.listen);
     let offset = id - FIRST_ID;
@@ -231,8 +229,8 @@ impl Cluster {
                 self.wait_until_ready()?;
             }
         }
-        // Who is new has to get its vote yet. A cluster that was there is asked nothing: its
-        // password may be another one by now, or its clients need a certificate.
+        // Only new nodes need to wait for their promotion. An existing cluster gets no calls,
+        // because its password or TLS settings may have changed.
         if self.nodes.len() > started {
             let request = json!({"nids": "all", "timeout": READY_S});
             self.exec("node_wait_ready", request)?;

@@ -15,7 +15,6 @@ use tiebeamd_front::FrontError;
 use tiebeamd_host::HostError;
 use tiebeamd_store::history::HistoryError;
 
-/// Why a node does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The process or the folder is not as it must be.

@@ -20,7 +20,6 @@ use tiebeam_replica::log::LogSettings;
 use tiebeam_replica::recovery::{self, RecoveryError};
 use tiebeamd_store::durable::{self, DurableError};
 
-/// What `init` was asked for.
 #[derive(Clone, Debug)]
 pub struct Init {
     /// The data folder.
@@ -29,9 +28,8 @@ pub struct Init {
     pub node_id: u32,
     /// Its name.
     pub name: String,
-    /// Where it listens.
     pub listen: std::net::SocketAddr,
-    /// What others are told, if it is not that.
+    /// The address for others, if it differs.
     pub advertise: Option<String>,
     /// The cluster's name.
     pub cluster: String,
@@ -39,7 +37,6 @@ pub struct Init {
     pub admin_password_file: Option<PathBuf>,
 }
 
-/// Why there is no cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
     /// There is something in the folder.
@@ -77,7 +74,6 @@ pub enum InitError {
     Replica(#[source] RecoveryError),
 }
 
-/// What `init` made.
 pub struct InitReport {
     /// A password that was made and is shown once.
     pub password: Option<Secret<String>>,

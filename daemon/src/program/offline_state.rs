@@ -22,7 +22,6 @@ use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, Snapshot, SnapshotError, snapshot_path};
 use tiebeam_replica::{Entry, EntryKind, HardState, LogPosition};
 
-/// Why State cannot be had from a folder.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineStateError {
     /// The log could not be read.
@@ -42,7 +41,6 @@ pub enum OfflineStateError {
     State {
         /// Its index.
         index: u64,
-        /// Why.
         #[source]
         source: tiebeam_core::snapshot::SnapshotError,
     },
@@ -52,7 +50,6 @@ pub enum OfflineStateError {
          its log begins behind index {floor}"
     )]
     TooOld {
-        /// What was asked for.
         wanted: u64,
         /// Index of the oldest whole snapshot.
         oldest: u64,
@@ -71,11 +68,9 @@ pub enum OfflineStateError {
          its log ends at {last}"
     )]
     NotCommitted {
-        /// What was asked for.
         wanted: u64,
         /// Up to where it is known.
         known: u64,
-        /// Where the log ends.
         last: u64,
     },
     /// An entry is no proposal.
@@ -83,7 +78,6 @@ pub enum OfflineStateError {
     Entry {
         /// Its index.
         index: u64,
-        /// Why.
         #[source]
         source: DecodeError,
     },
@@ -92,7 +86,6 @@ pub enum OfflineStateError {
     Change {
         /// Its index.
         index: u64,
-        /// Why.
         #[source]
         source: ChangeError,
     },
@@ -133,8 +126,8 @@ pub struct OfflineState {
 pub struct Replayed {
     /// State.
     pub state: State,
-    /// Where the history stood in the snapshot that the replay began with: up to there it was
-    /// durable before the snapshot was written.
+    /// The history's head in the snapshot from which replay began. Records up to there were durable
+    /// before that snapshot.
     pub from: Chain,
     /// The records that came after that, in their order.
     pub records: Vec<Archived>,
@@ -339,13 +332,13 @@ impl Replayed {
         Ok(())
     }
 
-    /// Where the history stands with the records of the replay.
+    /// The history's head after the replay.
     pub fn head(&self) -> Head {
         Head { index: self.state.chain.index, hash: self.state.chain.head }
     }
 }
 
-/// What raft does with a member.
+/// The raft id and the role after a conf change.
 fn role(change: Change) -> (u64, MemberRole) {
     match change {
         Change::AddVoter(id) => (id, MemberRole::Voter),

@@ -39,7 +39,6 @@ use tiebeam_replica::snapshot::SnapshotMeta;
 use tiebeamd_store::durable::{self, DurableError};
 use tiebeamd_store::history::{HistoryError, HistoryOptions, HistoryThread, verify_segments};
 
-/// What `restore` was asked for.
 #[derive(Clone, Debug)]
 pub struct Restore {
     /// The backup.
@@ -50,9 +49,8 @@ pub struct Restore {
     pub node_id: u32,
     /// Its name.
     pub name: String,
-    /// Where it listens.
     pub listen: SocketAddr,
-    /// What others are told, if it is not that.
+    /// The address for others, if it differs.
     pub advertise: Option<String>,
     /// A file with the backup's passphrase.
     pub passphrase_file: Option<PathBuf>,
@@ -60,7 +58,6 @@ pub struct Restore {
     pub without_secrets: bool,
 }
 
-/// Why nothing was restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// There is something in the folder.
@@ -134,10 +131,8 @@ impl From<FileError> for RestoreError {
     }
 }
 
-/// What was made.
 #[derive(Debug)]
 pub struct Restored {
-    /// What the backup was of.
     pub manifest: file::Manifest,
     /// Its digest.
     pub digest: String,

@@ -111,7 +111,7 @@ async fn serve(
         front.open_to_peers(peers.acceptor());
     }
     let ssl_revision = serving::catch_up(&engine).map_err(NodeError::Certificates)?;
-    // Who sees that this node is ready may send one at once.
+    // Handle signals before reporting readiness, because one may come at once.
     let signals = Signals::follow()?;
     let settings = engine.settings.load_full();
     serve_images(&engine).await?;
@@ -137,8 +137,8 @@ async fn serve(
     for one in &listening {
         one.close();
     }
-    // Who waits for a call to end is better served by the next master. It takes peers to hand over,
-    // and to learn from the log what became of the calls that are on their way.
+    // Transfer leadership while the peers are still connected. Open calls need them to learn their
+    // results from the log.
     hand_over(&engine).await;
     engine.stop.cancel();
     // From now on it reports nothing any more: nobody is to wait for that.

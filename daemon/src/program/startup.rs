@@ -42,9 +42,8 @@ use tokio_util::sync::CancellationToken;
 /// Pause between two looks whether this node has caught up.
 const POLL_AGAIN: Duration = Duration::from_millis(20);
 
-/// What has to be stopped in order, at the end.
+/// The parts of a node that shutdown stops in order.
 pub struct RunningNode {
-    /// What the parts have in common.
     pub engine: Arc<Engine>,
     /// The threads around the replica.
     pub replica: Replica,
@@ -83,7 +82,6 @@ pub fn assemble(
     Ok(parts)
 }
 
-/// What a node starts with.
 struct StartupState {
     data: PathBuf,
     identity: Identity,
@@ -207,7 +205,6 @@ impl StartupState {
     }
 }
 
-/// What the data folder held.
 struct Stored {
     keys: Arc<Keys>,
     recovered: Recovered,

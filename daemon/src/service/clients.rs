@@ -22,7 +22,7 @@ use tiebeamd_front::service::{
 };
 use zeroize::Zeroizing;
 
-/// How often one call follows a master that moves.
+/// The number of master changes that one call follows.
 const MOVES_MAX: u32 = 3;
 
 /// The service over an engine.
@@ -231,7 +231,7 @@ impl Service for ClientService {
         let led = engine.cluster.leader().is_some();
         let whole = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let caught_up = engine.cluster.is_caught_up();
-        // What the only voter lacks nobody is awaited for: it is a problem, and the node serves.
+        // The only voter cannot fill a gap from anybody, so it reports a problem and serves.
         let alone = voters::is_only_voter(&state, engine.identity.node_id);
         let ready = led && (whole || alone) && caught_up && !engine.stop.is_cancelled();
         let health = crate::background::health::verdict(engine);

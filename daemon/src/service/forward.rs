@@ -16,7 +16,7 @@ use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service::{AuthMethod, Call, Caller, Source};
 use tokio::time::Instant;
 
-/// How long a forwarded call looks for a master.
+/// Timeout for a forwarded call to find a master.
 const MASTER_WAIT: Duration = Duration::from_secs(6);
 
 /// Pause between two looks.
@@ -25,10 +25,10 @@ const POLL_AGAIN: Duration = Duration::from_millis(50);
 /// Longest time that a call which waits for nothing may take on the master.
 const CALL_WAIT: Duration = Duration::from_secs(12);
 
-/// How long a node that drains waits for the master's answer to a call that it passed on.
+/// During shutdown, the timeout for the master's response to a forwarded call.
 const DRAIN_WAIT: Duration = Duration::from_secs(5);
 
-/// How often it tells the master meanwhile that the answer is due.
+/// The interval at which the stopping node reminds the master of that response.
 const STOP_AGAIN: Duration = Duration::from_millis(300);
 
 /// A call that another node took.
@@ -38,12 +38,11 @@ pub struct Forwarded {
     pub method: String,
     /// Its arguments.
     pub params: Params,
-    /// Who calls; `None` for a login.
+    /// The caller; `None` for a login.
     #[serde(default)]
     pub caller: Option<ForwardedCaller>,
-    /// What the record keeps of the request.
     pub facts: RequestFacts,
-    /// Where it came from; `None` for the unix socket.
+    /// The client's address; `None` for the unix socket.
     #[serde(default)]
     pub source: Option<IpAddr>,
     /// By what the member names this try when it drains; 0 if it does not.
@@ -51,7 +50,7 @@ pub struct Forwarded {
     pub number: u64,
 }
 
-/// Who the member says that the caller is.
+/// The caller as the forwarding member authenticated it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ForwardedCaller {
     /// The user.
@@ -188,7 +187,7 @@ pub async fn call_master(
     }
 }
 
-/// What is answered to a call that was lost with the master and is not sent again here.
+/// The response for a call that was lost with the master, and is not repeated.
 fn lost(method: &str, repeat: bool) -> Result<Value, RpcError> {
     if method == "job_wait" {
         // As when a node drains: who waits for a job asks again.
@@ -199,7 +198,6 @@ fn lost(method: &str, repeat: bool) -> Result<Value, RpcError> {
     Err(error.hint("look for the job with job_history before you call again"))
 }
 
-/// What came of one try to have the master run a call.
 enum Try {
     /// It answered.
     Answered(Result<Value, RpcError>),
@@ -250,8 +248,8 @@ async fn ask_master(engine: &Arc<Engine>, call: &Call, forwarded: &mut Forwarded
     }
 }
 
-/// What a call is answered that was passed on to `master` when this node drains and the master's
-/// answer does not come. It is told, and then answers as if it drained itself.
+/// Ends a forwarded call when this node shuts down. The master is notified, and responds as in its
+/// own shutdown.
 async fn drained(cluster: &Cluster, call: &Call, master: u64, forwarded: &Forwarded) -> Try {
     call.stop.cancelled().await;
     if forwarded.method == "job_wait" {
@@ -276,7 +274,7 @@ pub fn answer_text(answer: Result<Value, RpcError>) -> Vec<u8> {
     answer.to_string().into_bytes()
 }
 
-/// What [`answer_text`] wrote; `None` if this is something else.
+/// Parses the output of [`answer_text`]; `None` for anything else.
 fn answer_of(text: &[u8]) -> Option<Result<Value, RpcError>> {
     let answer: Value = serde_json::from_slice(text).ok()?;
     match answer.get("error") {
@@ -285,7 +283,7 @@ fn answer_of(text: &[u8]) -> Option<Result<Value, RpcError>> {
     }
 }
 
-/// Where a master is reached by clients: `host:port`.
+/// The master's `host:port` for clients.
 pub fn master_address(engine: &Engine) -> Option<String> {
     let leader = engine.cluster.leader()?;
     address_of(&engine.applied.state(), leader)

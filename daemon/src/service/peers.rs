@@ -74,7 +74,7 @@ impl PeerService for PeerHandler {
                 None => tracing::warn!(from, "a member's report cannot be read"),
             },
             FRAME_HISTORIES => match Histories::decode(&frame) {
-                // Who was the leader before may know less.
+                // A former leader may have older information.
                 Some(_) if !self.cluster.follows(from) => {}
                 Some(Histories(held)) => drop(self.raft.send(ToRaft::Held(held))),
                 None => tracing::warn!(from, "what a leader tells of histories cannot be read"),
@@ -218,7 +218,7 @@ fn check(engine: &Engine, caller: &Caller) -> Result<(), RpcError> {
     }
 }
 
-/// What a member itself has to say: how a command on it ended, what its doors saw, how it is.
+/// Accepts a member's own proposal: a command's result, its observations or its status.
 async fn take_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     let body = match Proposal::decode(body).map(|proposal| proposal.body) {
         Ok(body @ (Body::Audit(_) | Body::Rehash(_))) => body,
@@ -352,7 +352,7 @@ async fn are_known(engine: &Engine, marks: &BlobRefs) -> bool {
     replicate::knows(&engine.applied.state(), marks)
 }
 
-/// What helps to find a fault here.
+/// This node's part of the support archive.
 async fn debug(engine: &Arc<Engine>, from: &str, to: &str) -> PeerResponse {
     let (Ok(from), Ok(to)) = (from.parse(), to.parse()) else {
         return refuse(StatusCode::BAD_REQUEST, "the times are numbers");
@@ -368,7 +368,7 @@ async fn debug(engine: &Arc<Engine>, from: &str, to: &str) -> PeerResponse {
     }
 }
 
-/// What a command has printed here so far: whoever asks has decided who may see it.
+/// A command's output so far. The requesting node has already checked the caller's rights.
 async fn output(engine: &Engine, body: &[u8]) -> PeerResponse {
     let Ok(wanted) = serde_json::from_slice(body) else {
         return refuse(StatusCode::BAD_REQUEST, "the request cannot be read");

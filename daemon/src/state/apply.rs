@@ -36,21 +36,17 @@ pub struct Applier {
     pub own: u32,
     /// State; nobody else changes it.
     pub state: State,
-    /// What the rest of the daemon sees.
     pub applied: Arc<AppliedState>,
-    /// Where records go.
     pub history: HistoryHandle,
     /// Counters.
     pub metrics: Arc<Metrics>,
-    /// What cluster time has counted.
+    /// The counter of cluster time.
     pub stamp: Arc<Stamp>,
-    /// Who takes snapshots.
     pub snapshotter: Snapshotter,
-    /// Who leads, as far as this node knows.
+    /// The current leader, as this node knows it.
     pub role: watch::Receiver<Role>,
 }
 
-/// What a batch gathered.
 #[derive(Default)]
 struct Gathered {
     answers: Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>,
@@ -138,7 +134,7 @@ impl Applier {
         self.applied.notify_job_ends(&gathered.ended_jobs);
         self.applied.notify_command_ends(&gathered.ended_commands, &gathered.ended_jobs);
         for (reply, answer) in gathered.answers {
-            // Who does not wait any more has no need of the answer.
+            // The proposer may have stopped waiting.
             let _ = reply.send(answer);
         }
         if gathered.due {
@@ -252,7 +248,7 @@ fn decode(index: u64, payload: &[u8]) -> Proposal {
         .unwrap_or_else(|error| stop_the_node(&format!("entry {index} cannot be read"), &error))
 }
 
-/// What raft is about to change at this entry.
+/// The membership change that raft makes at this entry.
 fn role_of(entry: &Entry) -> Option<(u64, MemberRole)> {
     if entry.kind != EntryKind::Conf {
         return None;

@@ -32,7 +32,6 @@ pub struct Metrics {
     pub log_syncs: AtomicU64,
     /// Groups written to the raft log.
     pub log_groups: AtomicU64,
-    /// What of the log waits for histories.
     pub log_held_back: CompactionBacklog,
     /// Since when the disk under the log has not answered.
     pub log_stalls: ConditionSince,
@@ -46,11 +45,10 @@ pub struct Metrics {
     pub snapshots_failed: Counter,
     /// Whether the newest one that was tried is missing.
     pub snapshot_missing: RetryState,
-    /// How far running jobs are.
     pub progress: Progress,
 }
 
-/// What of the log could go, if only a majority had its records in their histories.
+/// The log entries that only wait for a majority to have their records on disk.
 #[derive(Default)]
 pub struct CompactionBacklog {
     entries: AtomicU64,
@@ -64,7 +62,7 @@ impl CompactionBacklog {
         self.waits.note(entries > 0);
     }
 
-    /// How many entries wait.
+    /// The number of such entries.
     pub fn entries(&self) -> u64 {
         self.entries.load(Ordering::Relaxed)
     }
@@ -103,7 +101,7 @@ impl RetryState {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = is_missing.then(Instant::now);
     }
 
-    /// How long ago the last try was, if it failed.
+    /// The time since the last attempt, if it failed.
     pub fn tried(&self) -> Option<Duration> {
         let tried = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         tried.map(|tried| tried.elapsed())

@@ -44,7 +44,6 @@ pub struct Waiter {
     pub term: u64,
     /// The proposal, so that it need not be decoded.
     pub proposal: Arc<Proposal>,
-    /// Where the answer goes.
     pub reply: oneshot::Sender<ProposalResult>,
 }
 
@@ -52,7 +51,6 @@ pub struct Waiter {
 pub struct Batch {
     /// The entries.
     pub entries: Vec<Entry>,
-    /// Who waits for one of them.
     pub waiters: Vec<Waiter>,
 }
 

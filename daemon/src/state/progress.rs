@@ -14,16 +14,14 @@ const JOBS_MAX: usize = 1_000;
 /// Words that subscribers may still be behind.
 const WORDS_MAX: usize = 1_000;
 
-/// What a job said.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProgressUpdate {
     /// The job's id.
     pub job: String,
-    /// Whose job it is.
     pub user: String,
     /// From 0 to 100.
     pub percent: u8,
-    /// What it is at.
+    /// The current step.
     pub text: String,
 }
 
@@ -34,7 +32,6 @@ impl ProgressUpdate {
     }
 }
 
-/// What jobs say.
 #[derive(Default)]
 pub struct Progress {
     progress_log: Mutex<ProgressLog>,
@@ -68,12 +65,12 @@ impl Progress {
         self.count.send_modify(|count| *count += 1);
     }
 
-    /// How far a job said it is.
+    /// A job's last reported progress.
     pub fn of(&self, job: &str) -> Option<(u8, String)> {
         self.progress_log().last.get(job).cloned()
     }
 
-    /// How many words there were.
+    /// The number of updates so far.
     pub fn count(&self) -> u64 {
         *self.count.borrow()
     }

@@ -7,7 +7,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Bytes of proposals that may wait: as many as raft takes before a majority has them.
 const BYTES_MAX: usize = 64 << 20;
 
-/// What waits.
 #[derive(Default)]
 pub struct ProposalQueue(Mutex<Waiting>);
 
@@ -36,7 +35,7 @@ impl ProposalQueue {
             () => None,
         };
         if let Some(why) = refused {
-            // Who asked may have gone.
+            // The proposer may have stopped waiting.
             let _ = proposed.reply.send(Err(why));
             return false;
         }

@@ -19,7 +19,6 @@ use tokio::sync::oneshot;
 /// Longest wait for the log's answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
-/// Why there is no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node is not the master; nothing was proposed, or what was is known to be lost.
@@ -58,7 +57,6 @@ impl ProposeError {
     }
 }
 
-/// What became of a proposal.
 pub type ProposalResult = Result<ApplyResult, ProposeError>;
 
 /// A proposal on its way to the raft thread.
@@ -67,7 +65,6 @@ pub struct PendingProposal {
     pub payload: Vec<u8>,
     /// The same, so that this node need not decode it again.
     pub proposal: Arc<Proposal>,
-    /// Where the answer goes.
     pub reply: oneshot::Sender<ProposalResult>,
     /// The change of membership whose context it is, if it is one.
     pub change: Option<Change>,
@@ -90,7 +87,7 @@ pub fn raft_change(change: &MemberChange) -> Change {
 pub struct Stamp {
     started: Instant,
     last_us: AtomicU64,
-    /// What was counted for proposals that the log did not take.
+    /// The cluster time of rejected proposals, which the next one carries.
     back_us: AtomicU64,
 }
 
@@ -114,7 +111,6 @@ impl Stamp {
     }
 }
 
-/// What the rest of the daemon asks of the raft thread.
 pub enum Request {
     /// Propose this.
     Propose(Box<PendingProposal>),
@@ -195,7 +191,7 @@ impl Proposer {
         }
         match tokio::time::timeout(ANSWER_WAIT, answer).await {
             Ok(Ok(answered)) => {
-                // Where another node is the master, its entries count the time.
+                // If another node is the master, its entries advance cluster time.
                 if matches!(answered, Err(ProposeError::TooBusy | ProposeError::TooLong)) {
                     self.stamp.give_back(elapsed_us);
                 }

@@ -2,7 +2,6 @@
 
 use tiebeam_executor::Leadership;
 
-/// What the raft thread says of this node's part in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     /// Whether this node leads.
@@ -16,7 +15,7 @@ pub struct Role {
 }
 
 impl Role {
-    /// What of it decides who is the master.
+    /// The fields that decide who is the master.
     pub fn leadership(&self) -> Leadership {
         Leadership { leads: self.leads, term: self.term }
     }

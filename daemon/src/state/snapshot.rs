@@ -68,7 +68,7 @@ pub struct Snapshotter {
     replay_to: u64,
     /// When the last one was begun, if one was.
     last: Option<Instant>,
-    /// How long the last one took, in microseconds.
+    /// The duration of the last snapshot, in microseconds.
     took_us: Arc<AtomicU64>,
 }
 
@@ -131,7 +131,7 @@ impl Snapshotter {
         let Some(_turn) = SnapshotGuard::take(&self.busy) else { return };
         let all = snapshot::indices(&mut DataDisk::new(&self.data), SNAPSHOT_FOLDER);
         for index in all.unwrap_or_default().into_iter().rev().skip(SNAPSHOTS_KEPT) {
-            // What stays takes room and nothing else.
+            // A leftover file only wastes space.
             let _ = std::fs::remove_file(self.data.join(snapshot_path(SNAPSHOT_FOLDER, index)));
         }
     }
@@ -176,7 +176,7 @@ impl Snapshotter {
     }
 }
 
-/// Why there is no snapshot; the log is kept and the next one is tried.
+/// A failed snapshot. The log is kept, and the next snapshot is tried.
 #[derive(Debug, thiserror::Error)]
 enum TakeError {
     #[error("the history is not durable")]
@@ -185,7 +185,7 @@ enum TakeError {
     Write(#[source] SnapshotError),
 }
 
-/// What a snapshot of this State is of.
+/// The metadata for a snapshot of this State.
 pub fn meta_of(state: &State) -> SnapshotMeta {
     let of = |votes: bool| {
         state.members.values().filter(move |one| one.voter == votes).map(|one| one.raft_id)

@@ -36,7 +36,6 @@ use tokio::sync::watch;
 /// Batches of entries between the raft thread and apply: a bound, so that apply's lag is felt.
 const BATCHES_MAX: usize = 64;
 
-/// Why snapshot and log cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     /// Snapshot or log are damaged or cannot be read.
@@ -59,7 +58,6 @@ pub enum ReplicaError {
     Thread(#[source] std::io::Error),
 }
 
-/// What a data folder holds of the replicated log.
 pub struct Recovered {
     data: PathBuf,
     raft_id: u64,
@@ -68,15 +66,12 @@ pub struct Recovered {
     log: Log<DataDisk>,
 }
 
-/// What the threads work with.
 pub struct Wiring {
-    /// What the rest of the daemon sees.
     pub applied: Arc<AppliedState>,
-    /// Where records go.
     pub history: HistoryHandle,
     /// Counters.
     pub metrics: Arc<Metrics>,
-    /// What cluster time has counted.
+    /// The counter of cluster time.
     pub stamp: Arc<Stamp>,
     /// The way to the other members.
     pub outbox: Arc<dyn Outbox>,

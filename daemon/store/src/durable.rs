@@ -16,11 +16,10 @@ use std::{
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {operation} {}", path.display())]
 pub struct DurableError {
-    /// What was tried, as a verb.
+    /// The failed operation, as a verb.
     pub operation: &'static str,
     /// The file or folder.
     pub path: PathBuf,
-    /// What the system said.
     #[source]
     pub source: io::Error,
 }

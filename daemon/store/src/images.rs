@@ -15,12 +15,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 use tiebeam_proto::canonical::hex;
 
-/// How long a file stays that nothing names: longer than any load.
+/// An unreferenced file stays this long, which is longer than any import.
 const UNNAMED: Duration = Duration::from_secs(2 * 3600);
 /// Marks are no longer needed after the longest update.
 const MARKS: Duration = Duration::from_secs(2 * 86_400);
 
-/// What is noted of an attempt.
 #[derive(Clone, Copy, Debug)]
 pub enum TransferMark {
     /// A byte goes out.
@@ -110,7 +109,7 @@ impl ImageStore {
         is_whole
     }
 
-    /// Where the file is, if it is here and whole.
+    /// The file's path, if it is here and its digest is right.
     pub fn verified_path(&self, digest: &str) -> Option<PathBuf> {
         std::path::absolute(self.path(digest).ok()?).ok().filter(|_| self.has(digest))
     }

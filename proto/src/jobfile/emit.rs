@@ -34,7 +34,7 @@ impl Emitter {
             Value::Object(map) if !map.is_empty() => self.entries(0, map, Part::Foreign, false),
             _ => {
                 self.inline(2, value, Part::Foreign, false);
-                // What stands between a key and its value.
+                // Drop the separator between a key and its value.
                 self.out.remove(0);
             }
         }

@@ -14,7 +14,7 @@ const NAMED: usize = 3;
 /// A node that was killed was last known to be there up to this much before.
 const LAST_THERE_US: i64 = 6_000_000;
 
-/// What went wrong, and how much happened.
+/// Summarises the failures and the activity of a period.
 pub fn in_general(placed: &[Placed], rows: &[Row], names: &Names) -> Vec<String> {
     let mut answers = incidents(placed, names);
     answers.push(counts(rows));
@@ -64,7 +64,7 @@ fn problems(placed: &[Placed], names: &Names) -> Vec<String> {
         match one.seen.event.as_deref() {
             Some("problem") => drop(open.insert(key, one)),
             Some("solved") => drop(open.remove(&key)),
-            // What a node had before it started is over.
+            // A node's start ends its earlier problems.
             Some("started") => open.retain(|(node, _), _| *node != one.seen.node),
             _ => {}
         }
@@ -76,7 +76,7 @@ fn problems(placed: &[Placed], names: &Names) -> Vec<String> {
     open.values().map(text).collect()
 }
 
-/// How much of each kind there was, failures by who and from where.
+/// Counts the rows by kind, and failures by user and source.
 pub fn counts(rows: &[Row]) -> String {
     let quiet = if rows.is_empty() { NOTHING } else { NO_CHANGE };
     Tally::from_iter(rows).sentence().unwrap_or_else(|| quiet.to_owned())
@@ -87,8 +87,8 @@ pub const NOTHING: &str = "Nothing happened.";
 /// The answer about a period that has only logins, events and reads.
 pub const NO_CHANGE: &str = "No job changed anything or failed.";
 
-/// Who gave a path its value, and what was there before. `made` are the jobs that changed it, the
-/// newest first; `now` is the value.
+/// Names the author of a path's value, and the previous value. `made` are the jobs that changed it,
+/// newest first, and `now` is the value.
 pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
     let value = now.unwrap_or("nothing");
     let Some(last) = made.first() else {
@@ -106,7 +106,7 @@ pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
     vec![answer]
 }
 
-/// Who did it, by which job, and why.
+/// The user, the job and the reason of a change.
 pub fn author(seen: &Seen) -> String {
     let deferral = rows::deferral(seen);
     let parts = [&seen.user, &seen.job, &seen.reason, &deferral];
@@ -165,7 +165,7 @@ fn ran_at(placed: &[Placed], node: u32, at: Time) -> impl Iterator<Item = String
     placed.iter().filter(there).map(|one| format!("{} {}", one.seen.name, author(&one.seen)))
 }
 
-/// What a user did, and what was refused.
+/// Summarises a user's jobs and denials.
 pub fn of_user(user: &str, rows: &[Row]) -> Vec<String> {
     vec![Tally::from_iter(rows.iter().filter(|row| row.who == user)).sentence_about(user)]
 }
@@ -184,7 +184,7 @@ pub struct Compared<'a> {
 /// The answer about a failed job if nothing differs since it worked.
 pub const UNCHANGED: &str = "Of what it uses nothing was changed since.";
 
-/// How a job ended; of one that failed when it worked last, and what is different since.
+/// Summarises a job's outcome. For a failure it adds the last success, and the changes since.
 pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String> {
     let (id, name) = (job.job.as_deref().unwrap_or_default(), &job.name);
     let asked = [&job.user, &job.reason, &rows::deferral(job)];

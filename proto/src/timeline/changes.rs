@@ -8,8 +8,7 @@ use serde_json::Value;
 /// Characters that are kept before the first difference of two long texts.
 const CONTEXT_CHARS: usize = 12;
 
-/// What a change means for `path`: the change itself if it is at or below the path, else its part
-/// at the path. `None` if the value at the path is the same afterwards.
+/// Narrows a change to `path`. `None` if the value at the path stays the same.
 pub fn narrow(change: &Change, path: &str) -> Option<Change> {
     if !touches(change, path) {
         return None;
@@ -34,7 +33,7 @@ pub fn narrow(change: &Change, path: &str) -> Option<Change> {
     Some(Change { op, path: path.to_owned(), old, value })
 }
 
-/// What each of these changes means for `path`.
+/// Narrows each of these changes to `path`.
 pub fn narrowed(changes: &[Change], path: &str) -> Vec<Change> {
     changes.iter().filter_map(|change| narrow(change, path)).collect()
 }

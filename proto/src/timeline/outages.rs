@@ -4,7 +4,7 @@
 use super::{Names, Placed, name_of};
 use crate::time::Time;
 
-/// What stands before the time at which a node was there that started anew.
+/// The text before the last time at which a restarted node was known to be alive.
 const LAST_THERE: &str = ", last there at ";
 
 /// A node that starts is heard before it tells of its start, but not this much before.

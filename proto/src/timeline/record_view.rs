@@ -19,9 +19,9 @@ pub struct Seen {
     pub name: String,
     /// What it may do.
     pub kind: Option<Kind>,
-    /// How it ended.
+    /// The outcome.
     pub outcome: Option<Outcome>,
-    /// How it was to run.
+    /// The mode of execution.
     pub mode: String,
     /// Who started it, or whom a fact about access is about.
     pub user: Option<String>,
@@ -49,7 +49,7 @@ pub struct Seen {
     pub count: u64,
     /// From where.
     pub source: Option<String>,
-    /// What was asked for.
+    /// The requested method, job or object.
     pub object: Option<String>,
     /// Of an event: its word.
     pub event: Option<String>,
@@ -120,7 +120,7 @@ pub struct SeenResult {
     pub(super) row_text: Option<String>,
 }
 
-/// What the timeline looks at of a command.
+/// The fields of a command that the timeline needs.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SeenCommand {
@@ -128,7 +128,7 @@ pub struct SeenCommand {
     pub name: String,
     /// Where it ran.
     pub node: u32,
-    /// How it ended.
+    /// The outcome.
     pub result: String,
     /// When it began, by that node's clock.
     pub started: Option<Time>,
@@ -152,7 +152,7 @@ fn last_line<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     Ok(line.unwrap_or_default().chars().filter(|c| !c.is_control()).take(LINE_CHARS).collect())
 }
 
-/// What the timeline looks at of a schedule.
+/// The fields of the scheduling that the timeline needs.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SeenScheduling {

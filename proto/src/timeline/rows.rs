@@ -48,7 +48,7 @@ pub struct Row {
     /// The job's id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
-    /// Why, in the caller's words.
+    /// The caller's reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// How many alike ones this row stands for.
@@ -149,7 +149,7 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
     Some(new(kind, who, &seen.name, text))
 }
 
-/// What a job did, or what it failed with.
+/// Describes a job's effect or its error.
 pub(super) fn job_text(seen: &Seen, names: &Names) -> String {
     let text = match seen.outcome {
         // A permit, for one, is no part of the configuration.
@@ -189,7 +189,7 @@ fn late(seen: &Seen) -> String {
     known.unwrap_or_else(|| "something became known of it later".to_owned())
 }
 
-/// What a job failed with, and where.
+/// Describes a job's error, with its node.
 pub(super) fn failure(seen: &Seen, outcome: Option<Outcome>, names: &Names) -> String {
     let failed = || seen.commands.iter().filter(|one| !matches!(one.result.as_str(), "ok" | ""));
     let mut nodes: Vec<String> = failed().map(|one| name_of(names, one.node)).collect();
@@ -207,7 +207,7 @@ pub(super) fn failure(seen: &Seen, outcome: Option<Outcome>, names: &Names) -> S
     }
 }
 
-/// What an act was about: its short parameters, and where it ran.
+/// Describes an action by its short parameters and its nodes.
 fn done(seen: &Seen, names: &Names) -> String {
     let parts = seen.parameters.iter().take(CHANGES);
     let parts = parts.map(|(name, value)| format!("{name}: {}", shown(value)));
@@ -220,7 +220,7 @@ fn done(seen: &Seen, names: &Names) -> String {
     format!("{}{place}", parts.collect::<Vec<_>>().join(", ")).trim_start().to_owned()
 }
 
-/// What was changed, in words.
+/// Describes changes in words.
 pub fn changes(changes: &[Change]) -> String {
     let mut words: Vec<String> = changes.iter().take(CHANGES).map(change).collect();
     if changes.len() > CHANGES {

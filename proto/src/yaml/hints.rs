@@ -1,11 +1,11 @@
 //! Guesses the cause of a YAML syntax error, such as a character pasted from a web page. The parser
 //! itself only names a rule.
 
-/// Why a comment of JSON with comments is refused.
+/// The error for a comment in JSON.
 pub(super) const NO_COMMENT: &str =
     "`//` begins no comment: JSON has none, and YAML's begin with `#`";
 
-/// What to change in the line where the parser gave up (from 1), or in the one before.
+/// A hint for the line at which the parser failed (from 1), or for the line before.
 pub(super) fn cause(text: &str, line: usize) -> Option<&'static str> {
     let lines = text.lines().skip(line.saturating_sub(2)).take(if line < 2 { 1 } else { 2 });
     lines.filter_map(of_line).next()

@@ -5,7 +5,7 @@
 
 use serde_json::{Number, Value};
 
-/// What a plain scalar means.
+/// Resolves a plain scalar.
 ///
 /// # Errors
 /// It is a number that cannot be kept: the reason, with the way out.
@@ -36,7 +36,7 @@ pub fn plain(text: &str) -> Result<Value, String> {
     }
 }
 
-/// Why a whole number is refused.
+/// The error for an integer that is too long.
 pub(super) fn too_long(text: &str) -> String {
     let shown: String = text.chars().take(40).collect();
     format!("the whole number {shown} does not fit into 64 bits: in quotes it is kept as a text")

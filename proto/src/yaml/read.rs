@@ -36,7 +36,7 @@ fn is_nothing(node: &Node, text: &str) -> bool {
         && text.lines().all(is_blank)
 }
 
-/// Why a name is refused that a map has already.
+/// The error for a duplicate key.
 pub(super) fn twice(name: &str) -> String {
     format!("the key `{name}` stands here a second time: one of them would be lost")
 }
@@ -163,13 +163,13 @@ impl<'a> Reader<'a> {
                 return Err(name.place.error(twice(&name.text)));
             }
         }
-        // What the map says itself wins, then the first that is merged.
+        // The map's own keys win, and then the first merged map.
         members.extend(merged.into_iter().filter(|(name, _)| names.insert(name.text.clone())));
         Ok(Content::Map(members))
     }
 }
 
-/// What an alias counts towards the limit. A long text counts as many values, because each alias
+/// An alias's weight towards the limit. A long string counts as many values, because each alias
 /// copies it.
 fn count(node: &Node) -> usize {
     const TEXT_BYTES_PER_VALUE: usize = 128;

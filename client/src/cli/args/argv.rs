@@ -55,7 +55,7 @@ pub fn normalise(
     Ok(words)
 }
 
-/// Where the command's name is: the first argument that is neither option nor option's value.
+/// The index of the subcommand: the first argument that is neither an option nor an option's value.
 fn command_position(words: &[String], root: &clap::Command) -> Option<usize> {
     let mut at = 1;
     while let Some(word) = words.get(at) {

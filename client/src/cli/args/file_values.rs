@@ -13,7 +13,7 @@ use std::io::Read;
 use std::path::Path;
 use tiebeam_proto::limits::BODY_BYTES_MAX;
 
-/// Where content comes from; a test hands in its own.
+/// The source of file contents, which tests replace.
 pub trait Contents {
     /// The bytes of a file; `-` is standard input.
     ///

@@ -58,7 +58,7 @@ impl Options {
         Options::from_arg_matches(innermost).unwrap_or_default()
     }
 
-    /// How long to go on.
+    /// The time to keep retrying.
     pub fn patience(&self) -> Duration {
         Duration::from_secs(self.retry_for)
     }

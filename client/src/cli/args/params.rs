@@ -31,8 +31,7 @@ pub struct ParamValue {
     pub text: Option<String>,
     /// The value with its spelling, and the text that it was read from.
     source: Option<(Node, Rc<str>)>,
-    /// Why the value cannot be kept as it was typed, unless a text is wanted: a whole number of 25
-    /// digits, say.
+    /// The error to report unless the parameter is a string, as for an integer of 25 digits.
     pub wrong: Option<String>,
 }
 

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp, Zoned};
 /// Seconds of a unit.
 const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400), ("w", 604_800)];
 
-/// What `--since` and `--until` take, as a wire time.
+/// Parses `--since` or `--until` into a wire time.
 ///
 /// # Errors
 /// It is no time.

@@ -5,7 +5,7 @@ use crate::cli::output::failure::Failure;
 use crate::cli::session::Session;
 use clap::{CommandFactory, FromArgMatches};
 
-/// What a command does with its arguments.
+/// A subcommand that can run.
 pub trait Execute: CommandFactory + FromArgMatches {
     /// Asks, renders, prints.
     ///

@@ -80,7 +80,7 @@ pub fn render(text: &str, screen: &Screen) -> String {
     screen.value(&json!(text))
 }
 
-/// What a command printed: in a pipe to the last byte, without a line end that it did not print.
+/// Renders a command's output. A pipe gets exactly its bytes, with no newline added.
 pub fn render_output(printed: &str, screen: &Screen) -> String {
     match screen.json || screen.terminal {
         true => screen.value(&json!(printed)),

@@ -104,7 +104,7 @@ impl Execute for History {
 }
 
 impl Filter {
-    /// Who types `--user` to see somebody's jobs logs in as that one.
+    /// Adds a hint if `--user` was meant as a filter: that option sets the login.
     fn explained(&self, error: Error, session: &Session) -> Failure {
         let user = session.options.user.as_deref();
         match (user, &error) {

@@ -14,7 +14,7 @@ use std::fmt::Write as _;
 use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
 
-/// What goes to standard output.
+/// The text for standard output.
 pub fn output(result: &ResultObject, screen: &Screen) -> String {
     match (&result.result_output, &result.result_plan) {
         (Some(output), _) => screen.value(output),
@@ -24,7 +24,7 @@ pub fn output(result: &ResultObject, screen: &Screen) -> String {
     }
 }
 
-/// What goes to standard error.
+/// The text for standard error.
 pub fn notes(result: &ResultObject, screen: &Screen) -> String {
     let mut text = String::new();
     for warning in &result.result_warnings {
@@ -67,8 +67,8 @@ pub fn print(result: &ResultObject, session: &mut Session) -> Result<Exit, Failu
     Ok(Exit::of_result(result.result_code))
 }
 
-/// What a person at a terminal is told beside the output: that it worked, if nothing else says so,
-/// and where the rest is of an output that was cut.
+/// Notes for a terminal: that a silent job succeeded, and where to find the rest of a truncated
+/// output.
 fn asides(result: &ResultObject, is_silent: bool, session: &mut Session) -> String {
     let job = &result.result_jobid;
     if result.result_code == 0 && is_silent {

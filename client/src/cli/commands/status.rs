@@ -128,7 +128,7 @@ fn cluster_text(cluster: &Value, members: &[Value], screen: &Screen) -> String {
     text
 }
 
-/// How many of the voters that are online may go before nothing can be changed any more.
+/// The number of online voters that may fail before the cluster loses its quorum.
 fn spare_voters(members: &[Value]) -> usize {
     let voters = || members.iter().filter(|member| member["seat"] == "voter");
     // A suspended node runs no commands and votes all the same.

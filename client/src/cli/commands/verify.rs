@@ -57,7 +57,7 @@ impl Execute for Verify {
     }
 }
 
-/// What was found: the problems, then the sums.
+/// Renders the problems, then the totals.
 pub fn render(report: &FolderReport, screen: &Screen) -> String {
     if screen.json {
         let problems = report.problems.iter().map(|problem| {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Parts that `show` lists.
 const LISTED_MAX: usize = 100;
 
-/// What was last printed of each live part, and how deep that part lies.
+/// The depth and the last printed line of each live child job.
 #[derive(Debug, Default)]
 pub struct ChildJobLines(BTreeMap<String, (usize, String)>);
 

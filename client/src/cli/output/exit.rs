@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::outcome::UNFINISHED;
 
-/// How the program ends.
+/// The program's exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// All is well; warnings are still 0.

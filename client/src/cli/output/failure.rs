@@ -9,7 +9,7 @@ use serde_json::json;
 use std::path::PathBuf;
 use tiebeam_proto::ErrorCode;
 
-/// Why a command failed.
+/// The error of a command.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
@@ -19,7 +19,7 @@ pub enum Failure {
     /// The arguments do not say what is to be done.
     #[error("{message}")]
     Usage {
-        /// What is wrong.
+        /// The fault.
         message: String,
         /// The way out.
         hint: Option<String>,
@@ -31,16 +31,16 @@ pub enum Failure {
         what: &'static str,
         /// Its path.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
     /// Standard output, input or the terminal does not work.
     #[error("cannot {what}")]
     Terminal {
-        /// What was tried.
+        /// The failed operation.
         what: &'static str,
-        /// Why.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
@@ -125,7 +125,7 @@ impl Failure {
         text
     }
 
-    /// What is printed on standard error.
+    /// The message for standard error.
     pub fn render(&self, screen: &Screen) -> String {
         if screen.json {
             let code = match self {

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 /// Exit status after an interrupt, as shells have it.
 const INTERRUPTED: i32 = 130;
-/// How long an interrupt waits for the id of a job that is being started.
+/// Timeout for the id of a job that is being started when Ctrl-C comes.
 const ID_WAIT: Duration = Duration::from_secs(2);
 
-/// What an interrupt has to know. A clone is the same.
+/// The state that the Ctrl-C handler needs. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupt(Arc<Mutex<InterruptContext>>);
 

@@ -10,7 +10,7 @@ use tiebeam_proto::Stage;
 /// A job at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobStatus {
-    /// How much is done, 0 to 1, if the job says so.
+    /// Progress from 0 to 1, if the job reports it.
     pub fraction: Option<f64>,
     /// Its name and stage, and what the job says of itself, or else an open command.
     pub text: String,
@@ -23,9 +23,9 @@ pub struct JobUpdate {
     pub time: String,
     /// `stage`, `command` or `output`.
     pub kind: &'static str,
-    /// What.
+    /// The line to print.
     pub text: String,
-    /// How it is.
+    /// The colour class.
     pub tone: Tone,
 }
 
@@ -81,7 +81,7 @@ fn fraction(progress: &Value) -> Option<f64> {
     Some(share.clamp(0.0, 1.0))
 }
 
-/// What `now` has and `before` had not, in the order of time.
+/// The updates in `now` that `before` lacks, oldest first.
 pub fn new_facts(before: &Value, now: &Value) -> Vec<JobUpdate> {
     let mut facts = Vec::new();
     for stage in Stage::ALL {
@@ -106,8 +106,8 @@ pub fn new_facts(before: &Value, now: &Value) -> Vec<JobUpdate> {
     facts
 }
 
-/// What commands that run have printed since the last look, each as a piece of its own. What is
-/// there is bounded: of a command that printed more than that in between, a piece is missing.
+/// The new output of each running command since the last poll. The daemon sends a bounded tail, so
+/// output can be missing between two polls.
 pub fn new_output(before: &Value, now: &Value) -> Vec<JobUpdate> {
     let mut facts = Vec::new();
     for (key, live) in now["live"].as_object().into_iter().flatten() {

@@ -103,7 +103,7 @@ impl Default for Bar {
     }
 }
 
-/// How a line of the terminal is shared out.
+/// The widths of the parts of the progress line.
 #[derive(Debug, PartialEq)]
 struct Layout {
     template: String,

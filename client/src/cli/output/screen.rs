@@ -17,7 +17,7 @@ const WIDTH: u16 = 80;
 /// Columns that a text needs to be readable.
 const TEXT_WIDTH_MIN: u16 = 12;
 
-/// How output is to look.
+/// The output settings of one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Screen {
     /// `-j`.
@@ -32,7 +32,7 @@ pub struct Screen {
     pub local: bool,
 }
 
-/// What a word or a line means, for its colour.
+/// The colour class of a word or a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
     /// Nothing special.

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tiebeam_proto::canonical;
 
-/// How long a list holds: clusters change their members by hand.
+/// The cache's lifetime. It is long, because membership changes by hand.
 const AGE_MAX: Duration = Duration::from_secs(600);
 /// Addresses of a list: 7 voters and 64 learners are all that a cluster can have.
 const MEMBERS_MAX: usize = 71;

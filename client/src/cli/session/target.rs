@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tiebeam_proto::{ErrorCode, RpcError};
 
-/// Where a node keeps its socket unless `TIEBEAM_SOCKET` says otherwise.
+/// The node's socket, unless `TIEBEAM_SOCKET` names another.
 pub const SOCKET: &str = "/var/lib/tiebeam/tiebeam.sock";
 
 /// `~/.config/tiebeam/client.yaml`, as `tiebeam login` writes it.
@@ -51,7 +51,7 @@ pub struct ClientFile {
     pub key: Option<PathBuf>,
 }
 
-/// What resolving looks at.
+/// The inputs from which the target is resolved.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     /// The `TIEBEAM_*` variables by the part after the underscore, e.g. `URL`.
@@ -67,7 +67,7 @@ pub struct Environment {
 /// Time after which a person is told what the program waits for.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// What was found.
+/// The resolved cluster and login.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target {
     /// Members' addresses; empty with a socket.
@@ -87,7 +87,8 @@ pub struct Target {
     /// Whether the certificate is that of the client file's user, and another one asks without a
     /// password: then it is not shown, for the call would be made as the former.
     pub lent: bool,
-    /// What the client file's login is for, if it was left out because this is another cluster.
+    /// The cluster of the client file's login, if that login was ignored because this is another
+    /// cluster.
     pub cache_key: Option<String>,
 }
 
@@ -175,8 +176,7 @@ impl ClientFile {
         self.url.is_empty() || urls.iter().any(is_known)
     }
 
-    /// Where its cluster is: the address of the login first, then the others that it had, for when
-    /// that one is down.
+    /// The cluster's addresses: that of the login first, then the others as fallbacks.
     fn urls(&self) -> Vec<String> {
         let mut urls = self.url.clone();
         for member in self.members.iter().filter(|_| !self.url.is_empty()) {
@@ -202,7 +202,7 @@ impl ClientFile {
         }
     }
 
-    /// What its login is for, if it names one.
+    /// The cluster of the file's login, if it has one.
     fn login_for(&self) -> Option<String> {
         let mut places = self.url.clone();
         places.extend(self.ca.iter().map(|ca| format!("CA {}", ca.display())));
@@ -211,16 +211,15 @@ impl ClientFile {
     }
 }
 
-/// Why nobody is logged in at an address although the client file names a login: that is for
-/// another cluster.
+/// Explains that the client file's login is for another cluster than this address.
 pub fn logged_in_elsewhere(address: &str, cache_key: &str) -> Failure {
     let text = format!("nobody is logged in at {address}: the kept login is for {cache_key}");
     let hint = format!("`tiebeam login NAME --url {address} --ca FILE` logs in there");
     Failure::Call(Error::Rpc(RpcError::new(ErrorCode::LoginRequired, text).hint(hint)))
 }
 
-/// Where the client file is: `$XDG_CONFIG_HOME` or `~/.config`, `tiebeam/client.yaml`. None
-/// without a home folder: a file in whatever folder one stands in is nobody's.
+/// The path `tiebeam/client.yaml` below `$XDG_CONFIG_HOME` or `~/.config`. Without a home directory
+/// there is none, because a file in the working directory cannot be trusted.
 pub fn client_file() -> Option<PathBuf> {
     let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let folder = folder.filter(|path| path.is_absolute());
@@ -264,7 +263,7 @@ pub fn resolve(options: &Options, around: &Environment) -> Result<Target, Failur
         target.socket = Some(socket.clone());
     } else if let Some(urls) = [named, file.urls()].into_iter().find(|urls| !urls.is_empty()) {
         target.urls = urls;
-        // Who sets the address in the environment can name the other members there, too.
+        // The environment that gives the address may also list the other nodes.
         if options.url.is_empty() {
             let more = listed(&variable("MEMBERS").unwrap_or_default());
             target.urls.extend(more.into_iter().filter(|_| variable("URL").is_some()));

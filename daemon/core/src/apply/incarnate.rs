@@ -24,11 +24,10 @@ use tiebeam_proto::outcome::Move;
 use tiebeam_proto::record::{Archived, AuditRecord, FORMAT, Mode, NodesApplied, RequestFacts};
 use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 
-/// Where ids and revisions of a new incarnation begin: the next multiple of this. No cluster gives
-/// a billion of them away between a backup and its restore.
+/// A new incarnation's ids and revisions start at the next multiple of this. No cluster uses a
+/// billion of them between a backup and its restore.
 pub const GAP: u64 = 1_000_000_000;
 
-/// Why there is a new incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// The quorum is lost for good; the node goes on alone with everything that it has. Its jobs
@@ -41,7 +40,6 @@ pub enum Cause {
 /// The only member of the new incarnation, and what the record says.
 #[derive(Clone, Debug)]
 pub struct Incarnation {
-    /// Why.
     pub cause: Cause,
     /// A term above every one that the log knows.
     pub term: u64,
@@ -59,7 +57,7 @@ pub struct Incarnation {
     pub wall: Time,
     /// A sentence for people.
     pub reason: String,
-    /// What the record says beside members and incarnation.
+    /// Further facts for the record.
     pub facts: Map<String, Value>,
     /// A new floor of the history, and the hash before it, if records below it are lost.
     pub floor: Option<(u64, Hash)>,
@@ -92,7 +90,7 @@ impl State {
         let revision = behind_gap(self.revision);
         let config = self.config_of(new, revision)?;
         let header = Header { wall: new.wall, elapsed_us: 0, proposer: new.node };
-        // Who follows the events from an index that is lost has a gap to see, too.
+        // The applied index jumps too, so that a subscriber with a lost index sees a gap.
         self.applied = behind_gap(self.applied) - 1;
         let mut entry = self.begin(self.applied + 1, new.term, header);
         if let Some((index, previous)) = new.floor {
@@ -271,7 +269,7 @@ impl State {
         // Cluster time stood still since, and uses may have been spent.
         let is_role = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
         self.permits.issued = self.permits.issued.clone().into_iter().filter(is_role).collect();
-        // What the others supported and which keys they had is over; what is on the disk counts.
+        // The former members' feature levels and keys no longer count. Only this disk does.
         self.supported = imbl::OrdMap::new();
         self.clocks = imbl::OrdMap::new();
         self.shared_key = crate::state::SharedKey::default();
@@ -307,8 +305,8 @@ impl State {
     }
 }
 
-/// Where sealed secrets are. The parts of a certificate go together: without its key it cannot be
-/// served.
+/// The paths of encrypted secrets. A certificate counts with its key, because it cannot be served
+/// without it.
 fn secrets(config: &Tree) -> Vec<Path> {
     let mut found = Vec::new();
     walk(&Path::root(), config.root(), &mut found);

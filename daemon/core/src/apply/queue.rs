@@ -41,7 +41,7 @@ impl State {
         ApplyResult::Job { id, record: None }
     }
 
-    /// Why an act is declined, where any other job would wait.
+    /// The reason to decline an action on a device, where any other job would wait for the lock.
     fn in_the_way(&self, job: &Job) -> Option<String> {
         let aim =
             job.aim().filter(|_| !job.deadline_starts_at_run() && self.has_conflict(&job.locks))?;

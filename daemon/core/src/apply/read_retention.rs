@@ -65,7 +65,7 @@ impl State {
     pub(super) fn mark_reads(&mut self) {
         let chain = &self.chain;
         let due = match self.read_marks.get_max() {
-            // What was archived by a version that did not count is older than this.
+            // Records that an older version archived without counting are older than this.
             None => chain.index > 0 && chain.index >= chain.reads_below,
             Some((_, mark)) => {
                 let reads = chain.reads.saturating_sub(mark.reads);

@@ -57,7 +57,7 @@ impl State {
         self.end_job(entry, job, &run.plan, tried, at(run.times.finished))
     }
 
-    /// What a plan's writes come to; a plan that ended without success has none.
+    /// Evaluates a plan's writes. A plan that did not succeed has none.
     pub(super) fn try_plan(&self, plan: &Plan) -> Result<Option<PendingWrites>, String> {
         if plan.outcome != Outcome::Ok || plan.writes.is_empty() {
             return Ok(None);

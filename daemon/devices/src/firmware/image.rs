@@ -82,7 +82,7 @@ pub enum Component {
     Other,
 }
 
-/// What makes written firmware run.
+/// The restart that activates written firmware.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Restart {
@@ -116,7 +116,6 @@ impl ImageFile {
     }
 }
 
-/// What a machine must be like.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImageRequirements {
@@ -178,7 +177,7 @@ impl Image {
         version.strip_suffix('*').map_or(version == text, |start| text.starts_with(start))
     }
 
-    /// What images are compared by.
+    /// The key by which images are ordered.
     pub fn order(&self) -> Option<VersionKey> {
         VersionKey::of(self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')))
     }

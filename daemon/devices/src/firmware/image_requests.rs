@@ -43,7 +43,7 @@ pub struct Attempt {
     pub nth: u32,
 }
 
-/// How much of a file a member gave out in one attempt.
+/// The part of a file that a node served in one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferState {
@@ -60,11 +60,10 @@ pub enum TransferState {
 pub struct ImageOffer {
     /// The member that serves the file.
     pub node: u32,
-    /// Where the BMC reaches that member.
+    /// The node's address as the BMC reaches it.
     pub address: String,
     /// Proves that the master made the URL.
     pub code: String,
-    /// What is served.
     pub file: ImageFile,
 }
 
@@ -111,7 +110,7 @@ pub struct RemoteVolume {
     pub credential: Option<String>,
     /// For signatures.
     pub region: Option<String>,
-    /// Who vouches for the server, PEM.
+    /// The server's CA certificate, PEM.
     pub authority: Option<String>,
 }
 
@@ -155,12 +154,11 @@ pub struct Selection {
     pub is_dry_run: bool,
 }
 
-/// What a load brought.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ImportResult {
     /// Name and fields of each image, with `file`.
     pub images: Vec<(String, Value)>,
-    /// Why, by file.
+    /// The reasons for refusals, by file.
     pub refused: BTreeMap<String, String>,
     /// Whether nothing was read, because there is a catalog and the order has no selection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

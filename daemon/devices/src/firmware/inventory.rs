@@ -11,16 +11,16 @@ use serde_json::Value;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
-    /// What is installed. A look that finds its task running reads no items.
+    /// The installed firmware. A poll that finds its task running reads no items.
     pub items: Vec<Item>,
     /// The newest tasks that are about firmware, the newest first.
     pub tasks: Vec<Task>,
-    /// Why the BMC takes no image from a member.
+    /// The reason why the BMC cannot take an image from a node.
     pub obstacle: Option<String>,
     /// Whether the BMC takes uploads, and does not fetch; only in a [`Depth::Full`] look.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_upload: bool,
-    /// What is wrong with the hardware; only in a [`Depth::Full`] look.
+    /// A hardware fault. Only a [`Depth::Full`] poll reads it.
     pub defect: Option<String>,
     /// By how many seconds the BMC's clock is ahead; only in a [`Depth::Full`] look.
     pub clock_ahead_s: i64,
@@ -38,7 +38,7 @@ pub struct Inventory {
     pub can_clear_queue: bool,
 }
 
-/// How much a look reads: a BMC needs about a second for each resource.
+/// The extent of a poll. A BMC needs about a second for each resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Depth {
@@ -58,7 +58,6 @@ pub struct Item {
     pub id: String,
     /// Redfish's name.
     pub name: String,
-    /// Where the item is on the BMC.
     pub path: String,
     /// The maker's id of what fits there.
     pub software_id: Option<String>,
@@ -93,7 +92,7 @@ impl Inventory {
         self.items.iter().find(|item| item.target == target)
     }
 
-    /// Why the BMC is not at rest.
+    /// The reason why the BMC is busy, if it is.
     pub fn busy_reason(&self) -> Option<String> {
         let open = self.tasks.iter().find(|task| task.is_open())?;
         Some(format!("its BMC has the task {} open ({})", open.path, open.said))

@@ -83,7 +83,7 @@ impl<'a> Choice<'a> {
             .map_or_else(|| VersionKey::of(&self.item.version), |(_, image)| image.order())
     }
 
-    /// How an image stands to the version that runs.
+    /// Compares an image with the installed version.
     pub fn compare(self, image: &Image) -> Compared {
         let by_number = || image.order().zip(self.order()).map(|(theirs, own)| theirs.cmp(&own));
         match self.compare_dates(image).or_else(by_number) {
@@ -94,7 +94,7 @@ impl<'a> Choice<'a> {
         }
     }
 
-    /// Why an image is left out, and how near it comes.
+    /// The reason why an image is not selected, and how nearly it fits.
     fn objection(
         self,
         (name, image): NamedImage<'_>,
@@ -182,7 +182,7 @@ impl<'a> Choice<'a> {
         is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))
     }
 
-    /// Why an image that fits is not written.
+    /// The reason why an image that fits is not written.
     pub fn refusal(self, image: &Image, request: &SelectionOptions) -> Option<String> {
         let power = self.system.power.clone().unwrap_or_default();
         let why = match self.compare(image) {

@@ -16,7 +16,7 @@ pub const FETCH_POLLS: u32 = 10;
 /// Looks for which a BMC may be silent or show no task: many restart themselves and forget it.
 pub const DARK_POLLS: u32 = 60;
 
-/// How the watch after a request ended. Jobs record this, so the names are a format.
+/// The outcome of watching a write. Jobs record it, so the names are a stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WriteOutcome {
@@ -30,7 +30,7 @@ pub enum WriteOutcome {
     Failed(String),
 }
 
-/// What an update does once an attempt is closed.
+/// The next step of an update after an attempt is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterAttempt {
     /// The attempt has written nothing and never will.
@@ -54,13 +54,13 @@ impl WriteOutcome {
     }
 }
 
-/// How much of an upload the BMC may have kept, by the status of its answer. An upload has no
-/// fence, so only a clear no counts. A 5xx may come from a proxy whose BMC has the file.
+/// Judges from the HTTP status whether the BMC may have stored an upload. An upload has no fence,
+/// so only a clear refusal counts. A 5xx may come from a proxy whose BMC has the file.
 pub fn uploaded(status: Option<u16>) -> TransferState {
     if matches!(status, Some(300..500)) { TransferState::Nothing } else { TransferState::Whole }
 }
 
-/// What one look shows of the target.
+/// The target's version in one poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunningVersion {

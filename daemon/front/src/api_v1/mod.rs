@@ -27,7 +27,7 @@ use std::sync::Arc;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 
-/// What the paths begin with.
+/// The prefix of all routes.
 pub const PREFIX: &str = "/api/v1";
 /// Existing scripts ask for reboots there.
 const SECOND_PREFIX: &str = "/api/v2";

@@ -13,11 +13,9 @@ pub struct Route {
     pub path: &'static str,
     /// The title of its page.
     pub summary: &'static str,
-    /// Where its answer comes from.
     pub source: Source,
 }
 
-/// Where an answer comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     /// `device_status` with these beside the query's; `{}` is the rest of the path.
@@ -77,7 +75,7 @@ pub static ROUTES: [Route; 16] = [
 const TASKS: &str =
     "ping, status, reboot, ipmi_on, _off, _cycle, _reset, _list, loan, return, or a program";
 
-/// What every POST takes.
+/// The query parameters of every POST.
 const OF_STARTS: [(&str, &str); 3] =
     [PARAMETERS[0], ("reason", "for the record"), ("request_id", "makes a retry safe")];
 
@@ -194,7 +192,6 @@ impl Format {
     }
 }
 
-/// What a request says beside its path.
 pub struct Query {
     /// Names and values, decoded.
     pub pairs: Vec<(String, String)>,

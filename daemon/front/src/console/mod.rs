@@ -16,7 +16,7 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use hyper::body::Incoming;
 
-/// Where the pages call the API. A member passes these calls on, and never redirects them.
+/// The console's RPC endpoint. A follower forwards these calls, and never redirects them.
 pub const RPC: &str = "/console/rpc";
 pub(crate) const ROOT: &str = "/console/";
 const SESSION: &str = "/console/session";

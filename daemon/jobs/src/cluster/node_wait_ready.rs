@@ -14,7 +14,7 @@ const POLL_EVERY_MS: u64 = 200;
 /// Seconds to wait, if the caller does not say.
 const TIMEOUT_S: u64 = 60;
 
-/// What both jobs take.
+/// The parameters of `node_wait_ready` and `node_wait_offline`.
 pub(crate) const PARAMS: &[Param] = &[
     Param::mandatory(
         "nids",

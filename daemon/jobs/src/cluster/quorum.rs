@@ -25,11 +25,11 @@ pub(crate) const LEARNERS_MAX: usize = 64;
 pub(crate) const VOTERS_BY_JOINING: usize = 3;
 /// Largest id of a node: a raft id has 48 bits for it, a certificate's name less.
 pub(crate) const NODE_ID_MAX: i64 = 0xffff;
-/// How often it is looked who answers, and the pause between: longer than an election timeout.
+/// The number of polls for live nodes. Together they last longer than an election timeout.
 const POLLS_MAX: u32 = 8;
 const POLL_EVERY_MS: u64 = 200;
 
-/// What the parameter for one node says of itself.
+/// The parameter that names one node.
 pub(crate) const ONE: Param =
     Param::mandatory("nid", ParamType::Nodes, "which node: its id or name");
 

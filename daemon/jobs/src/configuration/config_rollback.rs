@@ -46,8 +46,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(config_rollback(run)),
 };
 
-/// What is rolled back and no more: with a lock on everything it would wait for each service that
-/// is being restarted, and every change of the configuration behind it.
+/// Locks only the sections that are rolled back. A lock on everything would wait for every service
+/// restart, and block all changes behind it.
 fn locks(_: &State, params: &Params) -> Vec<Lock> {
     match params.get("path").and_then(Value::as_str).unwrap_or_default() {
         "" => section::restorable().map(|(section, _)| Lock::write(section)).collect(),

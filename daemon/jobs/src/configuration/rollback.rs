@@ -14,7 +14,7 @@ use tiebeam_core::proposal::Write;
 use tiebeam_core::tree::sealed_digest;
 use tiebeam_core::{Path, schema};
 
-/// Why the caller may not use the jobs of a section.
+/// The reason why the caller may not run these jobs, if there is one.
 pub(crate) fn denied(run: &Run, jobs: &[&str]) -> Option<String> {
     jobs.iter().find_map(|name| {
         let declaration = &crate::find(name)?.declaration;
@@ -24,7 +24,8 @@ pub(crate) fn denied(run: &Run, jobs: &[&str]) -> Option<String> {
     })
 }
 
-/// What both jobs do last: the backstop, warnings for what stays out, and the diff as output.
+/// The last step of rollback and undo: check for plaintext secrets, warn about skipped paths, and
+/// return the diff.
 pub(crate) fn end(run: &Run, left_out: Vec<String>) -> Result<Value, JobError> {
     refuse_clear_secrets(run)?;
     left_out.into_iter().for_each(|line| run.warn(format!("left out: {line}")));
@@ -38,7 +39,8 @@ fn refuse_clear_secrets(run: &Run) -> Result<(), JobError> {
     let before = schema::schema_of(&run.state().config, &Path::root());
     for (covered, schema) in schema::schema_of(&config, &Path::root()) {
         if !before.iter().any(|(at, known)| *at == covered && *known == schema) {
-            // What it marks may be set in clear before it is back.
+            // Record a read, because a value that the restored schema marks could be set in
+            // plaintext meanwhile.
             run.revision_at(&covered);
         }
         if let Some(place) = clear_secrets(&config, &covered, &schema).first() {

@@ -10,10 +10,10 @@ use serde_json::{Map, Value, json};
 use tiebeam_core::Path;
 use tiebeam_core::tree::sealed_digest;
 
-/// What belongs together in the section `ssl`.
+/// The keys of `ssl` that are restored together.
 pub(crate) const CERTIFICATE: [&str; 3] = ["certificate", "authority", "key"];
 
-/// What is to stand at `at`; `None` for nothing.
+/// The restored value for `at`; `None` to delete it.
 pub(crate) fn value(
     at: &Path,
     then: Option<&Value>,
@@ -48,7 +48,8 @@ pub(crate) fn value(
     Some(Value::Object(children.collect()))
 }
 
-/// What is to stand at `ssl`: a certificate comes back only with the key that it belongs to.
+/// The restored value for `ssl`. A certificate is restored only if its key is still the current
+/// one.
 pub(crate) fn ssl(
     at: &Path,
     then: Option<&Value>,
@@ -75,8 +76,8 @@ pub(crate) fn ssl(
     Some(Value::Object(restored))
 }
 
-/// What a user's entry is to be. It never lets anybody in who is out now: a user who comes back
-/// cannot log in, and keys and a login that were taken away stay away.
+/// The restored entry of a user. It grants no access that is revoked now: a restored user cannot
+/// log in, and removed keys stay removed.
 pub(crate) fn user(
     at: &Path,
     then: &Value,

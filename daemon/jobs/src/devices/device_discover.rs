@@ -177,7 +177,7 @@ async fn look(
         .map_err(|failure| JobError::Failed(failure.why))
 }
 
-/// What is asked at an address. The pin of a device that is registered under that address holds.
+/// The probe target for an address. It has the pin of the device that is registered there, if any.
 fn target(address: Address, devices: &[Device]) -> ProbeTarget {
     let mut target = ProbeTarget { name: address.to_string(), ..ProbeTarget::default() };
     let address = address.or_port(Some(Protocol::Redfish.port()));

@@ -25,7 +25,6 @@ const NEWER_FIELDS: [(&str, u32); 5] = [
     ("/pdu/status", level::MAKERS),
 ];
 
-/// What an edit touched.
 #[derive(Default)]
 pub(crate) struct Edited {
     /// The entries that the call is about.
@@ -46,8 +45,8 @@ impl Edited {
 /// Changes a copy of the registry as the parameters say.
 pub(crate) type Edit = fn(&mut Registry, &Params) -> Result<Edited, RpcError>;
 
-/// What the declarations of these jobs share. Rules span the sections, and an edit takes
-/// milliseconds, so each job locks them all.
+/// The base of these jobs' declarations. Each locks all device sections, because rules span them
+/// and an edit takes milliseconds.
 pub(crate) const DECLARATION: Declaration = Declaration {
     locks: |_, _| section::of_devices().map(Lock::write).collect(),
     since_level: level::DEVICES,

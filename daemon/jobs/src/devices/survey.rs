@@ -133,7 +133,7 @@ pub(crate) fn via_slurm(via: &[String]) -> Vec<String> {
     if via.is_empty() { vec!["all".to_owned()] } else { via.to_vec() }
 }
 
-/// What Slurm says of each device that has a scheduler, or why Slurm could not be asked.
+/// Slurm's status of each device that it manages, or the error of the query.
 pub(crate) async fn slurm(
     run: &Run,
     devices: &[Device],

@@ -27,20 +27,17 @@ pub(crate) const DECLARATION: Declaration = Declaration {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Feed {
-    /// What the receiver takes.
     #[serde(rename = "as")]
     pub form: FeedFormat,
-    /// What people may see of `to`.
+    /// The part of `to` that is not secret.
     pub receiver: String,
-    /// Which records are sent.
     pub what: FeedFilter,
-    /// Who vouches for the receiver, PEM.
+    /// The receiver's CA certificate, PEM.
     pub authority: Option<String>,
     /// The sender of a mail.
     pub from: Option<String>,
 }
 
-/// What a receiver takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FeedFormat {

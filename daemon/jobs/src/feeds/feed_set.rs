@@ -69,7 +69,7 @@ fn are_mail_addresses(text: &str) -> bool {
     text.split(',').count() <= RECIPIENTS_MAX && text.split(',').map(str::trim).all(is_mail_address)
 }
 
-/// What people may see of `to`, if `to` fits the form.
+/// Validates `to` for the format, and returns the part that is not secret.
 fn receiver(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
     match form {
         FeedFormat::Lines => {

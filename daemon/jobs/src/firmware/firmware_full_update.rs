@@ -42,7 +42,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(firmware_full_update(run)),
 };
 
-/// How one target ended. This is recorded: the history may drop the part's own record.
+/// A target's result. It is recorded, because the history may drop the child job's record.
 #[derive(Default, Serialize, Deserialize)]
 struct TargetResult {
     result: RowResult,

@@ -18,7 +18,6 @@ use tiebeam_devices::registry::Registry;
 const AT_ONCE: usize = 200;
 const WARNINGS_MAX: usize = 20;
 
-/// What a BMC said.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FirmwareStatus {
     /// The machine.
@@ -41,7 +40,7 @@ impl FirmwareStatus {
         self.system.power.as_deref() == Some(word)
     }
 
-    /// Why the machine is not at rest: its BMC has a task open, or its self-test runs.
+    /// The reason why the machine is busy: its BMC has an open task, or its self-test runs.
     pub fn busy_reason(&self) -> Option<String> {
         self.firmware.busy_reason().or(self
             .system

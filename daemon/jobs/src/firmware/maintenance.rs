@@ -110,7 +110,7 @@ async fn prepare(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, Jo
     Ok(Hold { by, why, job: Some(run.job_id()), undo, was, over: None })
 }
 
-/// What vCenter says of the machine; `None` if the device has no `host`.
+/// vCenter's status of the machine; `None` if the device has no `host`.
 pub async fn host(
     machine: &DeviceHandle<'_>,
 ) -> Result<Option<Result<Host, CheckFailure>>, JobError> {

@@ -27,7 +27,7 @@ pub const TARGETS: Param =
 /// The tag of images.
 pub const TAG: Param = Param::optional("tag", ParamType::Line, "the tag of the images; default");
 
-/// What `firmware_flash` takes from its wholes.
+/// The parameters that `firmware_flash` inherits from its parent jobs.
 const HANDED_DOWN: [Param; 9] = [
     Param::optional(
         "no_way_back",
@@ -96,7 +96,7 @@ pub fn check(params: &Params) -> Result<(), RpcError> {
     within(params, "limit_s", 1..=LIMIT_S.1.cast_signed())
 }
 
-/// What the parameters say of the choice of images.
+/// Reads the parameters that select images.
 pub fn selection_options(params: &Params) -> SelectionOptions {
     SelectionOptions::deserialize(params).unwrap_or_default()
 }

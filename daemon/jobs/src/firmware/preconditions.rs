@@ -16,18 +16,18 @@ use tiebeam_devices::registry::Registry;
 use tiebeam_devices::table::Query;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// Why a BMC gets no image now.
+/// The reason why this BMC cannot take an image now.
 pub fn of_bmc(seen: &FirmwareStatus, params: &Params) -> Option<String> {
     seen.firmware.obstacle.clone().or(seen.firmware.blocking_task()).or(of_health(seen, params))
 }
 
-/// Why a machine is too ill for an image or a restart.
+/// The hardware fault that forbids an update or a restart.
 pub fn of_health(seen: &FirmwareStatus, params: &Params) -> Option<String> {
     let defect = seen.firmware.defect.as_ref().filter(|_| !params::flag(params, "unhealthy"));
     defect.map(|what| format!("{what}; `unhealthy: true` passes that"))
 }
 
-/// Why a user's update does not get a device. The hold of a job that has ended is taken over.
+/// The hold that blocks this user's update. The hold of a job that has ended is taken over.
 pub fn of_hold(state: &State, device: &str, user: &str) -> Option<String> {
     let hold = Hold::on(&state.config, device)?;
     let is_live =
@@ -48,7 +48,8 @@ pub fn may_go_on(machine: &DeviceHandle<'_>, device: &str) -> bool {
     })
 }
 
-/// Why a BMC that may still write gets no further machine's images. No other blade is named.
+/// Blocks further blades while their shared BMC may still be writing. The reason names no other
+/// blade.
 pub fn of_unknown(machine: &DeviceHandle<'_>) -> Option<String> {
     let state = machine.run.world().latest_state();
     let own = machine.device.target.bmc.as_ref().map(|bmc| &bmc.address);
@@ -67,7 +68,7 @@ pub fn required(registry: &Registry, params: &Params) -> Result<Option<Query>, R
     query.transpose().map_err(|error| error.field("require"))
 }
 
-/// Why `require` is not met, by device.
+/// The unmet conditions of `require`, by device.
 pub async fn unmet(
     run: &Run,
     registry: &Registry,

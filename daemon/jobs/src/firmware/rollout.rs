@@ -28,7 +28,7 @@ const NAMED_MAX: usize = 3;
 /// Milliseconds between two looks at State.
 const TICK_MS: u64 = 250;
 
-/// How a machine ended. This is recorded: the history may drop the part's own record.
+/// A machine's result. It is recorded, because the history may drop the child job's record.
 #[derive(Default, Serialize, Deserialize)]
 struct MachineResult {
     /// `None` while the part goes on.
@@ -36,7 +36,7 @@ struct MachineResult {
     why: Option<String>,
     /// The part's output.
     targets: Value,
-    /// Why the machine is not back in service.
+    /// The reason why the machine is still out of service.
     held: Option<String>,
 }
 
@@ -127,7 +127,7 @@ impl Rollout<'_> {
         let is_noted = |what: &str, name: &str| world.recorded(&format!("{what} {name}")).is_some();
         let mut live = FuturesUnordered::new();
         let mut new = Vec::new();
-        // What an earlier master began comes first, so that those failures count at once.
+        // Children that an earlier master started come first, so that their failures count at once.
         for name in names.iter().rev() {
             match (is_noted("begun", name), is_noted("end", name)) {
                 (_, true) => ends.extend([self.machine(name).await?]),
@@ -256,13 +256,13 @@ impl Rollout<'_> {
         Ok((name.clone(), self.run.memoize(&format!("end {name}"), end).await?))
     }
 
-    /// What Slurm says of a machine, if anything.
+    /// Slurm's status of a machine, if it has one.
     async fn slurm_node(&self, name: &str) -> Option<drain::SlurmNode> {
         let machine = DeviceHandle::new(self.run, self.registry, &CALL, self.devices.get(name)?);
         drain::slurm_state(&machine, 0).await.ok()
     }
 
-    /// Why Slurm gives a machine no jobs, unless a job of this cluster is the reason.
+    /// Slurm's reason for draining a machine, unless a job of this cluster drained it.
     async fn foreign_drain(&self, name: &str) -> Option<String> {
         Some(format!("Slurm keeps it drained: {}", self.slurm_node(name).await?.foreign_reason?))
     }

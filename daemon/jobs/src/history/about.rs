@@ -13,7 +13,6 @@ use tiebeam_proto::timeline::Seen;
 /// The jobs by which an account can end.
 const DELETING_JOBS: [&str; 3] = ["user_delete", "config_undo", "config_rollback"];
 
-/// What is asked about.
 pub(super) enum About {
     Everything,
     Path(Path),

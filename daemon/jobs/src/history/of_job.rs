@@ -80,7 +80,7 @@ fn restarts(question: &Question<'_>, job: &Seen, placed: &[Placed]) -> Vec<Strin
     starts.filter_map(sentence).collect()
 }
 
-/// What a live job waits for: its time, or commands on nodes.
+/// Describes what a live job waits for: its start time, or commands on nodes.
 fn awaited(question: &Question<'_>, job: &Seen) -> Result<Vec<String>, JobError> {
     let live = job.job.as_deref().and_then(|id| question.state.live_job(id));
     let Some(live) = live else { return Ok(Vec::new()) };

@@ -9,7 +9,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::rows::shown;
 use tiebeam_proto::timeline::{Seen, answers, in_order, narrow, narrowed, rows};
 
-/// How far back hand edits are looked for if the call gives no `since`: a week.
+/// Without `since`, hand edits of the last week are searched.
 const HAND_EDITS_US: i64 = 7 * 86_400_000_000;
 /// Stands before the paths in the text of a hand edit.
 const DIFFERS_AT: &str = "; it differs at ";

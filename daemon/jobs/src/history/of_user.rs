@@ -10,7 +10,7 @@ use tiebeam_proto::timeline::{Seen, narrowed, rows};
 /// Cancels, changes of the account, and deletions that the answer names, of each.
 const NAMED_MAX: usize = 3;
 
-/// What a job changed in the entry of a user.
+/// Describes a job's changes to a user's entry.
 pub(super) fn account_changes(seen: &Seen, user: &str) -> Vec<Change> {
     narrowed(&seen.change, &format!("users/{user}"))
 }

@@ -19,7 +19,6 @@ const KEPT_MAX: usize = 5_000;
 /// Rows that are kept beyond the limit: the order of the chain is not quite the order in time.
 const SPARE_ROWS: usize = 50;
 
-/// What becomes of a record in an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Listing {
     /// It gets no row.
@@ -36,7 +35,6 @@ impl Listing {
     }
 }
 
-/// What happened in a period.
 pub(super) struct Period {
     /// The events and the newest other records, in the order in which they happened.
     pub placed: Vec<Placed>,

@@ -31,7 +31,6 @@ pub(super) struct Question<'a> {
     pub limit: usize,
 }
 
-/// What a call returns.
 pub(super) struct WhatHappened {
     pub sentences: Vec<String>,
     pub rows: Vec<Row>,

@@ -60,7 +60,7 @@ pub struct ChangeQuery {
     pub owner: Option<Viewer>,
 }
 
-/// How far a scan looked.
+/// The part of the history that a scan covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coverage {
     /// At everything that was asked for.

@@ -95,7 +95,7 @@ pub(crate) fn argv(run: &Run) -> Vec<String> {
     argv
 }
 
-/// What journalctl says where nothing is kept.
+/// journalctl's message when there is no journal.
 const NO_JOURNAL: &str = "No journal files were found.";
 
 /// The lines that a journal printed, the oldest first; `None` if there is no journal. Of an output

@@ -17,7 +17,7 @@ use tiebeam_proto::{Outcome, RpcError};
 /// Longest name of a unit, systemd's own limit.
 const UNIT_BYTES_MAX: usize = 255;
 
-/// What units' names end with, by systemd.unit(5).
+/// The suffixes of unit names, by systemd.unit(5).
 const SUFFIXES: [&str; 11] = [
     "service",
     "socket",
@@ -57,7 +57,7 @@ pub(crate) const START_PARAMS: &[Param] =
 /// configuration first and give up after a second or two.
 const SETTLE_S: u64 = 3;
 
-/// What systemd calls the jobs that may wait for a unit.
+/// systemd's names of the jobs that can be pending for a unit.
 const JOBS: [&str; 7] =
     ["nop", "reload", "reload-or-start", "restart", "start", "stop", "verify-active"];
 
@@ -212,7 +212,7 @@ pub(crate) async fn state_on(run: &Run, node: u32, service: &str) -> NodeResult 
     if is_unknown(&state.output) { there_is_none(state, service) } else { state }
 }
 
-/// What systemd says of the service on a node. `what` names the look within the job.
+/// Queries systemd for the service on a node. `what` is the command's key within the job.
 async fn look_at(run: &Run, what: &str, node: u32, service: &str) -> NodeResult {
     let names: Vec<&str> = PROPERTIES.iter().map(|(property, _)| *property).collect();
     let properties = format!("--property={}", names.join(","));
@@ -269,7 +269,7 @@ pub(crate) fn read_list(record: &CommandRecord) -> Value {
 struct UnitRow<'a> {
     line: &'a str,
     words: [&'a str; 4],
-    /// Where the fifth word begins.
+    /// The offset of the fifth word.
     fifth: Option<usize>,
 }
 

@@ -32,7 +32,7 @@ const PASSWORD_BYTES_MAX: usize = 512;
 /// The largest user or group id: the one above it means "no change" to the operating system.
 pub(crate) const ID_MAX: i64 = u32::MAX as i64 - 1;
 
-/// Where a user's entry is.
+/// The path of a user's entry.
 pub(crate) fn user_path(name: &str) -> Path {
     path(&["users", name])
 }
@@ -117,7 +117,7 @@ pub(crate) fn members_of(state: &State, group: &str) -> Vec<String> {
     users.into_iter().map(|(name, _)| name).filter(|u| state.is_in_any(u, &[group])).collect()
 }
 
-/// What is shown of a user.
+/// A user's entry as callers see it.
 pub(crate) fn shown(state: &State, name: &str, mut entry: Value) -> Value {
     if let Some(object) = entry.as_object_mut() {
         let credential = state.credentials.get(name);
@@ -129,7 +129,7 @@ pub(crate) fn shown(state: &State, name: &str, mut entry: Value) -> Value {
     entry
 }
 
-/// What is said to who would change root without being root.
+/// The error for a caller other than root who tries to change root.
 const GUARDED: &str = "only root itself may change the user root";
 /// The jobs that [`guard_root`] guards, for whoever asks beforehand.
 const GUARDED_JOBS: [&str; 2] = ["user_modify", "user_passwd"];
@@ -142,7 +142,7 @@ pub(crate) fn guard_root(run: &Run, user: &str) -> Result<(), JobError> {
     Ok(())
 }
 
-/// What [`guard_root`] would say to `caller` about a job with these parameters.
+/// Predicts [`guard_root`]'s refusal of a job with these parameters.
 pub(crate) fn guards_root(
     state: &State,
     caller: &str,

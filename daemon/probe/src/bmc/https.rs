@@ -32,7 +32,7 @@ const TOKEN: &str = "x-auth-token";
 
 type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// What a request carries. The default is nothing.
+/// The body of a request. The default is none.
 #[derive(Default)]
 pub struct Payload {
     /// The media type and the length. BMCs take no chunked bodies.
@@ -61,13 +61,12 @@ struct Link {
     open: Option<SendRequest<Body>>,
     /// The header that logs in.
     login: Option<(&'static str, String)>,
-    /// Where the session is to be deleted.
+    /// The URL at which the session is deleted.
     session: Option<String>,
 }
 
 /// A client of a BMC that is trusted.
 pub struct Client<'a> {
-    /// What the client is for.
     pub conversation: Conversation<'a>,
     link: Link,
 }

@@ -164,7 +164,7 @@ impl LoginFailure {
     }
 }
 
-/// Which machine it is, as far as the BMC has a system GUID and an inventory.
+/// The machine's identity, from the BMC's system GUID and inventory.
 async fn identity(
     conversation: &Conversation<'_>,
     cipher: u8,

@@ -31,7 +31,7 @@ const PAUSE_BEFORE_ON: Duration = Duration::from_secs(3);
 /// Seconds for an answer, unless the profile says more.
 const ANSWER_S: u16 = 10;
 
-/// What is remembered of each BMC. Holding the inner lock is the turn to talk to that BMC.
+/// The state of each BMC. Its inner lock serializes the sessions with that BMC.
 static MEMORIES: Mutex<BTreeMap<SocketAddr, Arc<tokio::sync::Mutex<Memory>>>> =
     Mutex::new(BTreeMap::new());
 
@@ -44,7 +44,6 @@ struct Memory {
     silence: Option<(Instant, CheckFailure)>,
 }
 
-/// What a conversation is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BmcOperation<'a> {
     /// Power and health, as cheaply as possible.
@@ -63,7 +62,6 @@ pub enum BmcOperation<'a> {
     Update(&'a Update),
 }
 
-/// What a conversation brought.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The way to the system, for `device_trust`.
@@ -78,7 +76,6 @@ pub struct Report {
     pub receipt: UpdateResponse,
 }
 
-/// What both protocols need to know.
 struct Conversation<'a> {
     target: &'a ProbeTarget,
     bmc: &'a Bmc,

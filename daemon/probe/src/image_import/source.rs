@@ -13,7 +13,7 @@ use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::{ImportRequest, RemoteVolume};
 use zip::ZipArchive;
 
-/// How long a signature is good; S3 allows clocks to differ by as much.
+/// The lifetime of a signature. S3 allows clocks to differ by as much.
 const SIGNED: Duration = Duration::from_secs(900);
 /// Keys of one folder in a bucket.
 const KEYS_MAX: usize = 100_000;

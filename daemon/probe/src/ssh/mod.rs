@@ -22,7 +22,7 @@ const ALIAS: &str = "device";
 
 /// This key exchange costs the client a sixth of the processor time of OpenSSH's default.
 const CHEAP_EXCHANGE: &str = "curve25519-sha256";
-/// How long the site's configuration of a host is remembered.
+/// The site's ssh configuration of a host is cached for this long.
 const CONFIGURED_FOR: Duration = Duration::from_secs(600);
 
 static EXCHANGES: ResultCache<Option<String>> = ResultCache::new();
@@ -42,7 +42,7 @@ const OPTIONS: [&str; 10] = [
     "UpdateHostKeys=no",
 ];
 
-/// What ssh's messages mean. The first that fits counts.
+/// Maps ssh's messages to failure kinds. The first match counts.
 const MESSAGES: [(&str, CheckFailureKind, &str); 12] = [
     (
         "IDENTIFICATION HAS CHANGED",

@@ -44,7 +44,7 @@ impl Rng for SeededRng {
     }
 }
 
-/// What becomes of writes and names that were not synced when the node stopped.
+/// The fate of unsynced writes and renames in a simulated crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashMode {
     /// The process died, the machine lives: everything written is still visible, and still not
@@ -114,7 +114,7 @@ impl MemFile {
         self.bytes.resize(len, 0);
     }
 
-    /// What no look has seen yet, with `overlap` bytes before it.
+    /// The bytes that no search has covered yet, with `overlap` bytes before them.
     fn unseen(&self, overlap: usize) -> &[u8] {
         let from = if self.seen_len < self.bytes.len() { self.seen_len } else { return &[] };
         &self.bytes[from.saturating_sub(overlap)..]

@@ -5,7 +5,6 @@
 use crate::entry::LogPosition;
 use crate::env::DiskError;
 
-/// Why a log is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DamageReason {
     /// A record that had been durable is invalid.
@@ -27,7 +26,6 @@ pub struct Damage {
     pub path: String,
     /// Offset of the first byte in doubt.
     pub offset: u64,
-    /// What is wrong there.
     pub reason: DamageReason,
     /// The log is intact up to here.
     pub intact_to: LogPosition,
@@ -49,7 +47,6 @@ impl std::fmt::Display for Damage {
     }
 }
 
-/// How bad a [`Finding`] is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FindingKind {
     /// Worth knowing, harmless.
@@ -67,7 +64,6 @@ pub enum FindingKind {
 /// Something that an offline check found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// How bad it is.
     pub kind: FindingKind,
     /// File.
     pub path: String,
@@ -77,7 +73,6 @@ pub struct Finding {
     pub what: String,
 }
 
-/// Why the log could not do what it was asked to.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// Reading or preparing the folder at start failed.
@@ -85,7 +80,6 @@ pub enum LogError {
     Open {
         /// The log's folder.
         folder: String,
-        /// What failed.
         #[source]
         source: DiskError,
     },
@@ -94,7 +88,6 @@ pub enum LogError {
     Append {
         /// The segment.
         path: String,
-        /// What failed.
         #[source]
         source: DiskError,
     },
@@ -103,7 +96,6 @@ pub enum LogError {
     Persist {
         /// The segment.
         path: String,
-        /// What failed.
         #[source]
         source: DiskError,
     },

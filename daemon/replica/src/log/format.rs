@@ -81,7 +81,6 @@ impl Head {
     }
 }
 
-/// What a record is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecordKind {
     /// A raft entry.
@@ -195,7 +194,7 @@ impl Encoder<'_> {
 /// Payload of a [`RecordKind::Link`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Link {
-    /// Where the segment before ended, and the checksum of its last record.
+    /// The end offset of the previous segment, and the checksum of its last record.
     pub previous_end: u64,
     pub previous_chain: u32,
     /// Random: a torn link that is written again with the same content must not bring back the

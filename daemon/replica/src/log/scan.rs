@@ -26,7 +26,7 @@ pub(crate) struct ScannedSegment {
     pub path: String,
     pub file_len: u64,
     pub head: Head,
-    /// Which of the two head sectors holds `head`.
+    /// The head sector, of two, that holds `head`.
     pub head_slot: usize,
     /// Offset behind the last valid record, and its checksum.
     pub end: u64,

@@ -19,7 +19,8 @@ struct Member {
     disk: MemDisk,
     node: Node,
     log: Log<MemDisk>,
-    /// What the log writer has not done yet, with the body of a snapshot to be installed first.
+    /// The batches that the log writer has not persisted yet, each with a snapshot to install
+    /// first.
     groups: VecDeque<(WriteBatch, Option<(SnapshotMeta, Bytes)>)>,
     committed: VecDeque<Entry>,
     state: Vec<u64>,

@@ -17,7 +17,7 @@ pub enum Input {
     Message {
         /// Raft id of the member that sent it.
         from: u64,
-        /// What [`Envelope::encode`] gave there.
+        /// The bytes from the sender's [`Envelope::encode`].
         bytes: Bytes,
     },
     /// Propose an entry. Answered by [`Output::Proposed`] or [`Output::Refused`].
@@ -68,7 +68,7 @@ pub enum Input {
         mark: LogPosition,
         /// The members there.
         membership: Membership,
-        /// What travels in raft's message: enough for the receiver to fetch the chunks.
+        /// The manifest in raft's message, from which the receiver fetches the chunks.
         manifest: Bytes,
     },
     /// Forget entries up to `index` in memory. Must not pass the oldest snapshot kept.
@@ -103,9 +103,9 @@ pub enum Input {
     },
     /// Whether this node may become leader. One that lacks acknowledged history must not.
     Electable(bool),
-    /// How much this node is wanted as leader, above what every node is. It refuses its vote to a
-    /// candidate that is wanted less and has no more entries than this node; so it wins wherever
-    /// its vote is needed. While it is not electable it refuses nobody.
+    /// This node's leader priority above the default. It refuses its vote to a candidate with a
+    /// lower priority and no more entries, so it wins wherever its vote is needed. While it is not
+    /// electable it refuses nobody.
     Priority(u32),
 }
 
@@ -122,14 +122,12 @@ pub enum Output {
     Proposed {
         /// The call.
         ticket: u64,
-        /// Where the entry is.
         mark: LogPosition,
     },
     /// The call changed nothing and never will.
     Refused {
         /// The call.
         ticket: u64,
-        /// Why.
         reason: Refusal,
     },
     /// Apply these entries, in order, each once. All are durable on this node.
@@ -167,7 +165,7 @@ pub enum Output {
         mark: LogPosition,
         /// The members there.
         membership: Membership,
-        /// What the leader's [`Input::SnapshotTaken`] gave.
+        /// The manifest from the leader's [`Input::SnapshotTaken`].
         manifest: Bytes,
     },
     /// `peer` needs a snapshot of at least `index` and there is none: take one.
@@ -181,7 +179,7 @@ pub enum Output {
     Halted(Halt),
 }
 
-/// Why a call was refused. Nothing of it was proposed, so it may be sent elsewhere.
+/// The reason for a refusal. Nothing was proposed, so the call may go to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     /// Another node leads, or none.
@@ -203,7 +201,6 @@ pub enum Refusal {
     Halted,
 }
 
-/// Why a node stopped for good.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Halt {
     /// The log could not be written.
@@ -224,7 +221,6 @@ pub enum Halt {
     },
 }
 
-/// What a node is to its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Follows a leader or waits for one (learners too).

@@ -106,7 +106,6 @@ fn mixed(number: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// Why a node cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The log begins behind the snapshot, or ends before it.

@@ -168,7 +168,7 @@ impl Storage for MemStorage {
     }
 }
 
-/// What an entry costs in a message beside its payload: tags, index, term.
+/// An entry's overhead in a message: tags, index, term.
 const ENTRY_OVERHEAD: u64 = 24;
 
 pub(super) fn to_raft(entry: &Entry) -> eraftpb::Entry {

@@ -26,7 +26,6 @@ use tiebeam_core::member::RaftId;
 use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
 
-/// How often the certificate is looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Pause after a renewal that failed.
 const AGAIN: Duration = Duration::from_secs(30);
@@ -38,7 +37,6 @@ const WARN_EVERY: u32 = 2880;
 /// Hosts beside the address that a certificate is made out to.
 const HOSTS_MAX: usize = 8;
 
-/// What a node asks for.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RenewalRequest {
     /// A certificate request (PEM), which proves that it has the key.
@@ -48,7 +46,6 @@ pub struct RenewalRequest {
     pub hosts: Vec<String>,
 }
 
-/// Why a certificate was not renewed.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
     /// A certificate or key cannot be read, made or written.

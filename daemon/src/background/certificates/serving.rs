@@ -22,7 +22,6 @@ use tiebeamd_front::tls::{ClientCertificates, TlsState};
 /// Days before an expiry at which warnings begin.
 const WARN_DAYS: i64 = 30;
 
-/// Why certificates could not be put into force.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificatesError {
     /// A file could not be read.
@@ -39,7 +38,7 @@ pub enum CertificatesError {
     Malformed(#[source] CertError),
 }
 
-/// What clients are to see, as State and the data folder have it.
+/// The certificate for clients, from State and the data directory.
 pub struct Serving {
     /// The chain, PEM.
     pub chain: String,
@@ -51,7 +50,7 @@ pub struct Serving {
     pub mode: ClientCertificates,
 }
 
-/// What is to be served under `state`.
+/// The certificate to serve under `state`.
 ///
 /// # Errors
 /// A file or the stored key cannot be read.
@@ -92,12 +91,11 @@ pub fn serving(data: &Path, keys: &Keys, state: &State) -> Result<Serving, Certi
 
 fn open_key(keys: &Keys, sealed: &str) -> Result<Secret<String>, CertificatesError> {
     let opened = keys.cluster.open(sealed).map_err(CertificatesError::Open)?;
-    // What was sealed is canonical JSON: a text with quotes.
+    // The encrypted value is canonical JSON, so the string has quotes.
     let text: String = serde_json::from_slice(opened.expose()).unwrap_or_default();
     Ok(Secret::new(text))
 }
 
-/// What rustls takes.
 type TlsMaterial =
     (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
 
@@ -194,7 +192,7 @@ pub async fn follow(engine: Arc<Engine>, mut served: Option<u64>) {
     }
 }
 
-/// What whoever puts a certificate of another authority before clients is told.
+/// The warning for a certificate from another CA.
 const FOREIGN: &str = "clients that trust only the cluster's ca.crt refuse this certificate: give \
                        them its authority";
 

@@ -4,7 +4,7 @@ use crate::local::settings::{Settings, host_and_port};
 use std::net::IpAddr;
 use tiebeam_core::State;
 
-/// What is wrong with the addresses of `node`, whose settings these are.
+/// The address problems of `node`, which has these settings.
 pub fn problems(state: &State, node: u32, settings: &Settings) -> Vec<String> {
     let configured = |node: u32| state.config.at(&["nodes", &node.to_string()])?.text("address");
     let own = configured(node).filter(|address| has_moved(address, settings));

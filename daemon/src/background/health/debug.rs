@@ -42,7 +42,7 @@ const LEVEL: i32 = 6;
 /// Texts by file name.
 pub type Bundle = BTreeMap<String, String>;
 
-/// What this node tells of itself.
+/// This node's part of the support archive.
 pub fn of_node(engine: &Engine, from: Time, to: Time) -> Bundle {
     let state = engine.applied.state();
     let pretty = |value: Value| format!("{value:#}\n");
@@ -169,7 +169,6 @@ async fn ask(
     told.map_err(|error| tiebeam_proto::report::chain(&error))
 }
 
-/// Why there is no archive.
 #[derive(Debug, thiserror::Error)]
 enum ArchiveError {
     #[error("the folder of the archives cannot be made")]
@@ -192,7 +191,7 @@ fn write(
         Ok(bytes)
     });
     if written.is_err() {
-        // Where there was no room for the whole, a part is not to take what is left.
+        // Delete the partial archive, because the disk may be full.
         let _ = std::fs::remove_file(&temporary);
     }
     thin_out(folder, path);
@@ -238,7 +237,7 @@ fn thin_out(folder: &Path, made: &Path) {
     }
 }
 
-/// What helps to find a fault on a member, of that time.
+/// A member's part of the support archive, for that period.
 async fn bundle_of(
     cluster: &Cluster,
     member: u64,

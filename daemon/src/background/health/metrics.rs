@@ -51,7 +51,7 @@ pub fn text(engine: &Engine) -> String {
     }
 }
 
-/// What other threads count in plain numbers.
+/// The counters that other threads keep in atomics.
 fn counted_elsewhere(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let metrics = &engine.metrics;
     let mut counted = vec![

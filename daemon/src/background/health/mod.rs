@@ -19,7 +19,7 @@ use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
 use tiebeamd_store::history::Proven;
 
-/// How long the log may wait for the histories of a majority before it is called a problem.
+/// Compaction that waits this long for a majority's histories is a problem.
 const LOG_PATIENCE: Duration = Duration::from_secs(120);
 
 /// When this machine booted, RFC 3339.
@@ -30,7 +30,7 @@ pub fn booted() -> Option<String> {
     Some(Time(seconds.checked_mul(1_000_000)?).to_rfc3339())
 }
 
-/// What is known of a node that answers; of another one nothing beyond the configuration.
+/// A node's facts. A node that does not respond has only those from the configuration.
 pub fn node(engine: &Engine, node: u32) -> Value {
     if node != engine.identity.node_id {
         return engine.members_facts.load().get(&node).cloned().unwrap_or_else(|| json!({}));
@@ -74,7 +74,7 @@ pub fn node(engine: &Engine, node: u32) -> Value {
     })
 }
 
-/// What a node says that the others do not take for a member any more.
+/// The problem of a node that the others no longer accept as a member.
 fn removed(engine: &Engine) -> Option<String> {
     let is_member = engine.applied.state().members.contains_key(&engine.identity.node_id);
     let deniers = engine.cluster.peers().map(|peers| peers.deniers()).unwrap_or_default();
@@ -90,9 +90,9 @@ fn removed(engine: &Engine) -> Option<String> {
 
 /// Something that an operator should look at.
 pub struct Problem {
-    /// What it is about; the text may change while it lasts.
+    /// The problem's stable identity. Its text may change while it lasts.
     pub key: &'static str,
-    /// What is wrong and what to do, for people.
+    /// The fault and the way out, for people.
     pub text: String,
     /// Whether every member sees the same.
     pub of_all: bool,
@@ -111,7 +111,7 @@ pub fn verdict(engine: &Engine) -> Value {
     json!({"ok": texts.is_empty(), "problems": texts})
 }
 
-/// What is wrong here, but for a missing master and clocks.
+/// This node's problems, except a missing master and wrong clocks.
 pub fn problems(engine: &Engine) -> Vec<Problem> {
     let (state, mut problems) = (engine.applied.state(), problems_here(engine));
     let mut of_all = |key, text| problems.push(Problem { key, text, of_all: true });
@@ -143,7 +143,7 @@ pub fn problems(engine: &Engine) -> Vec<Problem> {
     problems
 }
 
-/// What is wrong with this node's own disk, history and log.
+/// The problems of this node's disk, history and log.
 fn problems_here(engine: &Engine) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |key, text: String| problems.push(Problem { key, text, of_all: false });
@@ -235,8 +235,7 @@ fn log_held_back(held_back: &CompactionBacklog) -> Option<String> {
     ))
 }
 
-/// What is said of records of a gap. Other members have what a snapshot of theirs left out here;
-/// what the only voter lacks nobody is known to have.
+/// Describes a gap in the history. Other members can fill it, unless this node is the only voter.
 pub fn missing(from: u64, to: u64, only_voter: bool) -> String {
     match only_voter {
         true => format!("records {from} to {to} are missing, and there is no other voter to ask"),
@@ -294,7 +293,7 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     }))
 }
 
-/// What State says of the second chain.
+/// The expected head of the second chain, from State.
 pub fn proven(chain: &Chain) -> Proven {
     let ProofChain { first, begin, head } = chain.proof;
     Proven { first, begin, last: chain.index, head }

@@ -25,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 /// Compressed bytes a second that are fetched at most; 20 GiB of history are here in 20 minutes.
 const BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// How often it looks whether something is missing.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Pause after the first failure; it doubles with each further one.
@@ -37,7 +36,7 @@ const AGAIN_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failure of this node's own disk.
 const AFTER_ERROR: Duration = Duration::from_secs(5);
 
-/// Which records to fetch: as many as a parcel holds of those that end at `to`.
+/// Requests one batch of the records that end at `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackfillRequest {
     /// The oldest that is wanted.
@@ -48,7 +47,6 @@ pub struct BackfillRequest {
     pub turn: usize,
 }
 
-/// What a member sent.
 #[derive(Clone, Debug)]
 pub struct Sent {
     /// The member's raft id.
@@ -61,14 +59,11 @@ pub struct Sent {
 #[derive(Debug, thiserror::Error)]
 #[error("it did not answer")]
 pub struct NotSent {
-    /// Who was asked.
     pub member: Option<u64>,
-    /// What went wrong.
     #[source]
     pub source: RemoteError,
 }
 
-/// Why a member's parcel was of no use.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error("it sent no parcel")]
@@ -79,7 +74,6 @@ enum Refused {
     Mismatch(#[source] HistoryError),
 }
 
-/// What became of what was sent.
 enum BatchOutcome {
     Taken,
     /// The gap changed while it was on its way.
@@ -89,7 +83,7 @@ enum BatchOutcome {
     Failed(HistoryError),
 }
 
-/// Whom to ask next, and when.
+/// The next member to ask, and the time for it.
 #[derive(Debug, Default)]
 struct Plan {
     turn: usize,

@@ -24,8 +24,8 @@ const LOST_AFTER: Duration = Duration::from_secs(10);
 /// Pause after an earlier key that no member gave: it may be lost for good.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// How long a login waits for a key that is on its way; longer than it takes to notice that a
-/// member is gone.
+/// A login waits this long for a new cluster key. That is longer than it takes to detect a dead
+/// member.
 const LOGIN_WAITS: Duration = Duration::from_secs(5);
 
 /// Waits until no new key is on its way: a token that is made with the present one would end with
@@ -135,7 +135,7 @@ pub fn is_key_due(engine: &Engine) -> bool {
     engine.is_master() && is_on_its_way(&engine.applied.state().shared_key)
 }
 
-/// What a master owes its members: makes the key that is due, and lets it be used.
+/// The master's side of a rotation: it creates the key that is due, and activates it.
 pub async fn lead(engine: Arc<Engine>) {
     let engine = &*engine;
     let state = engine.applied.state();

@@ -32,10 +32,9 @@ use tiebeam_core::proposal::{Body, RaiseLevel};
 use tiebeam_core::state::{FEATURE_LEVEL, Member};
 use tokio::task::JoinHandle;
 
-/// How often duties are looked at without anything having happened: what was lost on its way and
-/// who fell silent tell nobody.
+/// Duties are also polled, because a lost message or a silent member causes no event.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How often members are asked for facts about themselves.
+/// The interval for polling members' facts.
 const FACTS_EVERY: Duration = Duration::from_secs(5);
 /// After so many election timeouts without a master a node leads that only lacks its hot index.
 const MASTERLESS_TIMEOUTS: u32 = 5;
@@ -157,7 +156,6 @@ const DUTIES: [Duty; 5] = [
     Duty { is_due: key_rotation::is_key_due, act: |engine| Box::pin(key_rotation::lead(engine)) },
 ];
 
-/// What the loop goes by beside State.
 struct Reconciler {
     engine: Arc<Engine>,
     raft: Sender<ToRaft>,
@@ -203,7 +201,7 @@ pub async fn run(engine: Arc<Engine>, raft: Sender<ToRaft>) {
 }
 
 impl Reconciler {
-    /// What is done at once.
+    /// Does the steps that need no waiting.
     fn look(&mut self) {
         let engine = &*self.engine;
         let state = engine.applied.state();
@@ -229,8 +227,8 @@ impl Reconciler {
     }
 }
 
-/// How much raft is to prefer a node: 0 for the affinity that nodes have from the start, so that a
-/// member which knows nothing of it, or not yet, is not in anybody's way.
+/// Raft's priority for a node. The default affinity maps to 0, so that a member which does not know
+/// the affinities yet blocks no election.
 fn priority_of(state: &State, node: u32) -> u32 {
     u32::try_from(affinity(state, node).saturating_sub(1)).unwrap_or(0)
 }
@@ -241,10 +239,10 @@ fn is_electable(state: &State, node: u32, whole: bool) -> bool {
     (whole || is_only_voter(state, node)) && may_lead(state, node)
 }
 
-/// Whom the master leaves its office to because a voter refuses it: that one was away when this
-/// node joined, takes nothing from it and so never hears of it. A member that was there before may
-/// be known to it. `None` if nobody refuses, or nobody is older. If the voter let in whoever has a
-/// certificate of the cluster instead, it would let in removed members.
+/// Finds a successor when a voter refuses this master. That voter was offline when this node
+/// joined, so it does not know it, but it may know an older member. `None` if no voter refuses, or
+/// no member is older. Accepting every certificate of the cluster instead would admit removed
+/// members.
 fn older_member(state: &State, own: u64, refusing: &[u32], answering: &[u64]) -> Option<u64> {
     let is_refused = state.voters().any(|(node, _)| refusing.contains(&node));
     let elders: Vec<u64> = state.elders(own).collect();
@@ -427,7 +425,7 @@ fn is_to_be_seated(state: &State, node: u32, member: &Member, report: &MemberRep
     wanted && !member.voter && !member.joining && lacks_little(state, report)
 }
 
-/// What members say of themselves, asked now and then by every node.
+/// Polls the other members' facts. Every node runs this.
 pub async fn poll_member_facts(engine: Arc<Engine>) {
     loop {
         let mut facts = BTreeMap::new();
@@ -469,7 +467,7 @@ async fn until_facts_are_old(engine: &Engine) {
     }
 }
 
-/// What a member knows of itself.
+/// Requests a member's facts.
 pub(crate) async fn facts_of(cluster: &Cluster, member: u64) -> Result<Value, RemoteError> {
     let body =
         cluster.request_peer(member, rpc::get("/facts".to_owned()), rpc::ANSWER_WAIT).await?;

@@ -34,7 +34,7 @@ const AFTER_ERROR: Duration = Duration::from_secs(5);
 const IN_VAIN_AFTER: u32 = 20;
 /// Pause between two pieces: at most some 100 MiB/s, so that the sender's clients are not starved.
 const BETWEEN_PIECES: Duration = Duration::from_millis(5);
-/// How the name of a file begins that is being fetched.
+/// The prefix of a snapshot file that is being fetched.
 const PART: &str = "fetched-";
 
 /// Since when nobody has had which snapshot.
@@ -50,7 +50,6 @@ impl Vain {
     }
 }
 
-/// Why a snapshot is not here yet.
 #[derive(Debug, thiserror::Error)]
 enum InstallError {
     #[error("no member has it")]
@@ -133,7 +132,7 @@ fn clear(folder: &Path, wanted: &Path) {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let is_part = entry.file_name().to_string_lossy().starts_with(PART);
         if is_part && entry.path() != wanted {
-            // What stays takes room and nothing else; the next fetch tries again.
+            // A leftover only wastes space, and the next fetch tries to delete it again.
             let _ = std::fs::remove_file(entry.path());
         }
     }
@@ -149,7 +148,7 @@ async fn fetch(
     let part = data.join(&name);
     clear(&data.join(SNAPSHOT_FOLDER), &part);
     let written = |error| {
-        // What does not fit takes no room: the disk may be full.
+        // Delete the partial file, because the disk may be full.
         let _ = std::fs::remove_file(&part);
         InstallError::Write(part.clone(), error)
     };

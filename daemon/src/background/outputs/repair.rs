@@ -20,10 +20,9 @@ use tiebeamd_store::blobs::is_digest;
 use tiebeamd_store::blobs::references::BlobRefs;
 use tokio::time::Instant;
 
-/// How often it is looked whether there is anything to do, and the first pause of a blob that no
-/// member takes.
+/// The poll interval, and the first backoff for a blob that no member accepts.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How often all blobs are looked at, whoever came or went, and the longest pause.
+/// The interval for reviewing all blobs, and the longest backoff.
 const REVIEW_EVERY: Duration = Duration::from_secs(600);
 /// Longest wait for members to fetch one blob.
 const KEEP_WAIT: Duration = Duration::from_secs(60);
@@ -195,9 +194,8 @@ struct Lacking {
     candidates: Vec<u64>,
 }
 
-/// What is to be done about a blob of this node: a member that did not tell what it has may have
-/// it, one that left the cluster has not; of several holders the first one copies, or who found
-/// that a copy is missing.
+/// Decides whether this node has to copy a blob. A silent member may have it, and a removed one
+/// does not. The first holder copies, or the node that found a copy missing.
 fn lacking(
     (own, found): (u64, bool),
     digest: &str,

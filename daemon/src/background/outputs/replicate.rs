@@ -36,7 +36,6 @@ const FETCH_WAIT: Duration = Duration::from_secs(600);
 /// Bytes of one output that are answered at once.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
-/// Why a blob is not here.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// There is too little room on the disk.
@@ -53,7 +52,6 @@ pub enum FetchError {
     GivenUp,
 }
 
-/// Why the whole output of a command cannot be shown.
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
     /// It is on no member that answers.
@@ -112,7 +110,6 @@ pub async fn hold(engine: &Engine, job: &str, digest: &str, longest: Duration) -
     nodes
 }
 
-/// How long members are waited for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplicationTimeouts {
     /// Then others are asked beside those that have not answered.
@@ -172,7 +169,7 @@ fn shorten(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<(), BlobErro
     if all.jobs().len() <= NAMED_MAX {
         return Ok(());
     }
-    // What this State has archived lies in its chain, whatever this node's history has.
+    // State's chain covers everything archived, even if this node's history lags.
     let state = engine.applied.state();
     engine.host.blobs().fold(digest, |job| is_past(&state, job), state.chain.index)
 }

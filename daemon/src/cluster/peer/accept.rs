@@ -20,10 +20,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
-/// How long a peer may take from its ClientHello to its greeting.
+/// Timeout from a peer's ClientHello to its greeting.
 const ENTRY: Duration = Duration::from_secs(5);
 
-/// Why a peer did not come in.
 #[derive(Debug, thiserror::Error)]
 enum EntryError {
     #[error("there are too many at the door")]

@@ -16,55 +16,44 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// How long TCP may take.
+/// Timeout for the TCP connection.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How long TLS and the greeting may take.
+/// Timeout for TLS and the greeting.
 const GREET: Duration = Duration::from_secs(3);
 /// rustls wants a name to connect to; it is neither sent nor compared.
 const NAME: &str = "peer.tiebeam.invalid";
 
-/// Why a member could not be dialled.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// No TCP connection.
     #[error("cannot connect to {address}")]
     Connect {
-        /// Where to.
         address: String,
-        /// What the system said.
         #[source]
         source: io::Error,
     },
     /// It took too long.
     #[error("{address} takes too long")]
-    Slow {
-        /// Where to.
-        address: String,
-    },
+    Slow { address: String },
     /// TLS failed, or what answers is not the member that was meant.
     #[error("no TLS with {address}")]
     Tls {
-        /// Where to.
         address: String,
-        /// Why.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The member closed instead of answering the greeting: it refused this node, or its version.
     #[error("{address} refused this node")]
     Refused {
-        /// Where to.
         address: String,
-        /// What was read, or a TLS alert.
+        /// The read error, or a TLS alert.
         #[source]
         source: io::Error,
     },
     /// The member answered with a greeting of another version.
     #[error("{address} speaks another version")]
     Greeting {
-        /// Where to.
         address: String,
-        /// What it said.
         #[source]
         source: GreetingError,
     },
@@ -103,7 +92,7 @@ pub async fn connect(
             }
         }
     }
-    // What another address says, or that nobody is there, does not take it back.
+    // A denial at one address stands, whatever the other addresses say.
     link.note_denied(denied);
     Err(first.unwrap_or(DialError::NoAddress))
 }

@@ -23,7 +23,6 @@ const REQUESTS_MAX: usize = 3;
 /// One other member.
 #[derive(Debug)]
 pub struct Link {
-    /// Which member.
     pub id: PeerId,
     /// Frames for it.
     pub outbox: Outbox,
@@ -35,7 +34,6 @@ pub struct Link {
     pub client: tokio::sync::Mutex<Client>,
     /// Held by whoever reads its stream, so that a new one begins when the former has ended.
     pub reading: tokio::sync::Mutex<()>,
-    /// Where its names lead.
     pub names: Resolver,
     key_hash: String,
     address: ArcSwap<String>,
@@ -104,7 +102,7 @@ impl Link {
         }
     }
 
-    /// Where to dial, in this order: the directory's address, then the last that worked.
+    /// The addresses to dial: the configured one, then the last that worked.
     pub fn addresses(&self) -> Vec<String> {
         let current = self.address.load_full();
         let worked = self.worked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -122,8 +120,7 @@ impl Link {
         worked.drain(..surplus);
     }
 
-    /// How the last attempt to connect ended: whether it said, at any of its addresses, that this
-    /// node is no member.
+    /// Records whether the peer, at any of its addresses, denied that this node is a member.
     pub fn note_denied(&self, denied: bool) {
         self.denies.store(denied, Ordering::Relaxed);
     }

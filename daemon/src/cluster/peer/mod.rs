@@ -53,9 +53,9 @@ use tiebeam_core::member::RaftId;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// How often one source's refused connections are logged.
+/// Refused connections of one source are logged once in this interval.
 const REFUSAL_EVERY: Duration = Duration::from_secs(10);
-/// How often the dates of one member's certificate are complained about.
+/// Wrong dates in a member's certificate are logged once in this interval.
 const DATES_EVERY: Duration = Duration::from_secs(3600);
 
 /// Another member, as it has to be known to be dialled and let in.
@@ -65,7 +65,7 @@ pub struct PeerAddress {
     pub raft_id: u64,
     /// SHA-256 of its public key, hex, with or without `sha256:` in front.
     pub key_hash: String,
-    /// Where it is reached: `host:port`.
+    /// The peer's `host:port`.
     pub address: String,
 }
 
@@ -85,8 +85,8 @@ impl PeerId {
     }
 }
 
-/// Who the members are, by this node's newest knowledge. It is asked in handshakes and in
-/// [`Peers::refresh`], must answer at once, and is always right: whoever is not in it is refused.
+/// The current members, as this node knows them. Handshakes and [`Peers::refresh`] call it, so it
+/// must not block. A peer that it does not list is refused.
 pub trait Directory: Send + Sync + 'static {
     /// The cluster's id.
     fn cluster_id(&self) -> String;
@@ -94,7 +94,7 @@ pub trait Directory: Send + Sync + 'static {
     fn members(&self) -> Vec<PeerAddress>;
 }
 
-/// What the daemon does with what arrives.
+/// The daemon's handler for peers' frames and requests.
 pub trait PeerService: Send + Sync + 'static {
     /// A frame of a member; the frames of one member come in the order in which it sent them, on
     /// one connection. Must return quickly: it runs where the sockets of all members are read.
@@ -110,7 +110,7 @@ pub trait PeerService: Send + Sync + 'static {
     ) -> BoxFuture<'static, http::Response<BoxBody<Bytes, io::Error>>>;
 }
 
-/// What is counted of the peer channel, since the start.
+/// Counters of the peer channel since the start.
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Connections refused: unknown, foreign, or of another version.
@@ -131,7 +131,6 @@ pub struct Counters {
     pub bytes_received: AtomicU64,
 }
 
-/// What all connections share.
 struct Shared {
     tls: Arc<PeerTls>,
     directory: Arc<dyn Directory>,
@@ -290,12 +289,11 @@ impl Peers {
         self.0.links.load().get(&peer)?.format()
     }
 
-    /// What the front gives a connection to whose client offers `tiebeam-peer/1`.
+    /// The acceptor to which the front passes connections with the ALPN `tiebeam-peer/1`.
     pub fn acceptor(&self) -> Arc<Acceptor> {
         Arc::new(Acceptor::new(Arc::clone(&self.0)))
     }
 
-    /// What was counted.
     pub fn counters(&self) -> &Counters {
         &self.0.counters
     }

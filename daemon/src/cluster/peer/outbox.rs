@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 /// Bytes that may wait for one member: the largest frame, and the same again behind it.
 const BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
-/// What a frame is charged above its bytes, so that empty frames are bounded too.
+/// A frame's overhead in the outbox's limit, so that empty frames are bounded too.
 const FRAME_CHARGE: usize = 64;
 
 /// A frame on its way out.
@@ -23,7 +23,6 @@ pub struct Frame {
     pub bytes: Vec<u8>,
 }
 
-/// What became of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Put {
     /// It will be written.

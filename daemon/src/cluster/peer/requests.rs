@@ -38,7 +38,6 @@ const FRAME_BYTES: u32 = 64 << 10;
 /// The host of all requests: who is meant is settled by the connection.
 const HOST: Authority = Authority::from_static("peer.tiebeam.invalid");
 
-/// Why there is no response.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
     /// There is no such member.
@@ -49,7 +48,7 @@ pub enum PeerError {
     Dial {
         /// Its node id.
         node: u32,
-        /// Why; one attempt may have failed for several requests.
+        /// The cause. One failed attempt may be shared by several requests.
         #[source]
         source: Arc<DialError>,
     },
@@ -58,7 +57,6 @@ pub enum PeerError {
     Begin {
         /// Its node id.
         node: u32,
-        /// What was wrong.
         #[source]
         source: hyper::Error,
     },
@@ -67,7 +65,6 @@ pub enum PeerError {
     Unsent {
         /// Its node id.
         node: u32,
-        /// What was wrong.
         #[source]
         source: hyper::Error,
     },
@@ -76,7 +73,6 @@ pub enum PeerError {
     Lost {
         /// Its node id.
         node: u32,
-        /// What was wrong.
         #[source]
         source: hyper::Error,
     },

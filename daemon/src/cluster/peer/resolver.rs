@@ -11,7 +11,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// How long a look-up may take: two nameservers that are silent, and one that answers.
+/// The timeout of a lookup. It allows for two dead nameservers.
 const LOOK_UP: Duration = Duration::from_secs(15);
 /// The same where it is known to which number the name led last.
 const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);

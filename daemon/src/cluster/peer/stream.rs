@@ -28,7 +28,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A stream that lived for so long was a good one: the next pause is the shortest again.
 const GOOD: Duration = Duration::from_secs(1);
-/// How often a member that stays away is logged.
+/// An unreachable member is logged once in this interval.
 const AWAY_EVERY: Duration = Duration::from_secs(60);
 /// Frames of one write; more would only make its list longer.
 const FRAMES_PER_WRITE: usize = 64;
@@ -194,7 +194,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let _reading = link.reading.lock().await;
-    // What a process of before said at its end does not hold for this one.
+    // The stop notice of the peer's previous process does not apply to this one.
     link.note_left(false);
     let mut ticks = ticks();
     let mut silent = 0;

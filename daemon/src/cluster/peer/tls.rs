@@ -17,7 +17,6 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
 use tiebeamd_front::tls::ALPN_PEER;
 
-/// Why there is no TLS for peers.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerTlsError {
     /// The node certificate or its key cannot be used.
@@ -72,7 +71,7 @@ impl PeerTls {
         Ok(())
     }
 
-    /// What the next connection uses.
+    /// The TLS material for the next connection.
     pub(super) fn current(&self) -> Arc<Material> {
         self.0.load_full()
     }

@@ -19,7 +19,6 @@ use std::sync::{Arc, OnceLock};
 use tiebeam_core::member::RaftId;
 use tiebeam_proto::time::Time;
 
-/// Why a peer is not let in, or not spoken to.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     /// It is no certificate.
@@ -43,7 +42,6 @@ pub enum Refusal {
         node: u32,
         /// Its incarnation.
         incarnation: u32,
-        /// What is known of that node id.
         known: String,
     },
     /// The key is not the one that it joined with.
@@ -67,7 +65,6 @@ pub enum Refusal {
 pub struct Verified {
     /// Its raft id.
     pub raft_id: u64,
-    /// What is wrong with its certificate's dates.
     pub dates_wrong: Option<String>,
 }
 
@@ -96,7 +93,7 @@ impl Verifier {
         Arc::new(Verifier { material, directory, wanted, verdict: OnceLock::new() })
     }
 
-    /// What was found; `None` if the handshake did not come that far.
+    /// The result of the check; `None` if the handshake did not get that far.
     pub fn verdict(&self) -> Option<Result<Verified, Arc<Refusal>>> {
         self.verdict.get().cloned()
     }

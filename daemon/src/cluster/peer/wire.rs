@@ -20,14 +20,13 @@ pub const KEEPALIVE: u8 = 0;
 pub const FRAME_BYTES_MAX: usize = 65 << 20;
 /// Bytes of a frame's head.
 pub const HEAD_BYTES: usize = 5;
-/// How often each side of a stream says something.
+/// The interval of keepalive frames in each direction.
 pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 /// After this many pauses of [`KEEPALIVE_EVERY`] without a byte a stream is dead.
 pub const SILENT_MAX: u32 = 5;
 /// A connection is dropped if nothing can be written to it for so long.
 pub const STALLED: Duration = Duration::from_secs(5);
 
-/// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Frames from the dialer to the acceptor.
@@ -45,10 +44,8 @@ impl Purpose {
     }
 }
 
-/// What a connection begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Greeting {
-    /// What it is for.
     pub purpose: Purpose,
     /// The format of the one who says it.
     pub format: u16,

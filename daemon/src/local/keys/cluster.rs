@@ -240,7 +240,7 @@ impl ClusterKeys {
         digest_bytes(salt.sign().as_ref())
     }
 
-    /// What stands for a secret value in records: `sha256:<hex>` of salt ‖ canonical JSON.
+    /// The stand-in for a secret in records: `sha256:<hex>` of salt ‖ canonical JSON.
     ///
     /// # Errors
     /// As [`ClusterKeys::commitment_salt`].
@@ -256,7 +256,7 @@ impl ClusterKeys {
         let oldest = ring.keys.first_key_value().map(|(_, key)| &key.commit);
         let mac = oldest.map(|key| {
             let mut mac = hmac::Context::with_key(key);
-            // What salts are made of begins with a nonce: neither can pass for the other.
+            // The prefix separates this use of the key from salts, whose input begins with a nonce.
             mac.update(b"digest\0");
             mac.update(plain);
             mac.sign()
@@ -336,8 +336,8 @@ impl ClusterKey {
     }
 }
 
-/// What State keeps of a one-time secret: hex SHA-256, as the job `user_init` makes it too. The
-/// secret has 256 random bits, so a slow hash would add nothing.
+/// The hex SHA-256 of a one-time secret, which State stores and `user_init` compares. The secret
+/// has 256 random bits, so a slow hash would add nothing.
 pub fn one_time_hash(secret: &str) -> String {
     tiebeam_proto::canonical::hex(digest::digest(&digest::SHA256, secret.as_bytes()).as_ref())
 }

@@ -42,7 +42,6 @@ pub enum KeyError {
     Read {
         /// The file or folder.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },
@@ -71,7 +70,7 @@ pub enum KeyError {
     Malformed {
         /// The file's name.
         file: &'static str,
-        /// What is wrong; never the content.
+        /// The fault, never the file's content.
         reason: &'static str,
     },
     /// A key pair could not be made.

@@ -4,7 +4,7 @@
 //! This module owns the one table from which the commented file, the environment's names and the
 //! reload are made; a test holds it equal to [`super::Settings`]. It decides nothing.
 
-/// How a value is written in an environment variable or flag.
+/// The syntax of a value in an environment variable or flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// As it is.
@@ -24,11 +24,10 @@ pub enum Kind {
 pub struct Key {
     /// Section and name with a dot between them; some keys are in no section.
     pub path: &'static str,
-    /// How it is written.
     pub kind: Kind,
     /// Whether SIGHUP can change it; else it takes a restart.
     pub live: bool,
-    /// What it means, in lines of at most 85 characters.
+    /// The help text, in lines of at most 85 characters.
     pub doc: &'static [&'static str],
 }
 

@@ -18,7 +18,7 @@ use std::{
 };
 use tiebeam_proto::yaml::{self, Content, Node, YamlError};
 
-/// What the environment variables begin with.
+/// The prefix of the environment variables.
 pub const PREFIX: &str = "TIEBEAMD_";
 /// Set by `tiebeamd dev` for its nodes: the least of all settings are then those of a try.
 pub const DEV: &str = "TIEBEAMD_DEV";
@@ -33,7 +33,6 @@ pub enum SettingsError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },
@@ -56,7 +55,6 @@ pub enum SettingsError {
         line: usize,
         /// From 1.
         column: usize,
-        /// What is wrong.
         reason: String,
     },
     /// An environment variable begins with `TIEBEAMD_` but names no setting.
@@ -70,7 +68,6 @@ pub enum SettingsError {
     Override {
         /// The variable, or the key of a flag.
         from: String,
-        /// What is wrong.
         reason: String,
     },
     /// A value cannot work.
@@ -78,7 +75,6 @@ pub enum SettingsError {
     Value {
         /// The key.
         key: &'static str,
-        /// Why.
         reason: &'static str,
     },
     /// A later version brings it.

@@ -25,7 +25,7 @@ pub const FILE: &str = "tiebeamd.yaml";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Settings {
-    /// Where clients and peers connect.
+    /// The address for clients and peers.
     pub listen: SocketAddr,
     /// `HOST:PORT` that others are told, if it is not `listen`.
     pub advertise: Option<String>,
@@ -57,7 +57,7 @@ pub struct Settings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Rpc {
-    /// What a node that is not the master does with a call.
+    /// A follower's handling of calls for the master.
     pub on_follower: OnFollower,
     /// Origins from which a browser may call.
     pub origins: Vec<String>,
@@ -114,9 +114,9 @@ pub struct Log {
 pub enum Level {
     /// Failures of the daemon.
     Error,
-    /// What someone should look at.
+    /// Conditions that need attention.
     Warn,
-    /// What changed.
+    /// Changes.
     #[default]
     Info,
     /// Each step.
@@ -217,9 +217,9 @@ pub struct Raft {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Images {
-    /// Where BMCs fetch.
+    /// The address at which BMCs fetch images.
     pub listen: Option<SocketAddr>,
-    /// What BMCs are told instead.
+    /// The address to give BMCs, if it differs.
     pub advertise: Option<SocketAddr>,
     /// The only folder that files are loaded from.
     pub folder: Option<std::path::PathBuf>,
@@ -288,7 +288,7 @@ const HARMLESS: [&str; 10] = [
 ];
 
 impl Exec {
-    /// What holds on the nodes of `tiebeamd dev` where their files say nothing.
+    /// The defaults on the nodes of `tiebeamd dev`.
     pub fn of_dev() -> Exec {
         let uid = nix::unistd::geteuid();
         let own = nix::unistd::User::from_uid(uid).ok().flatten().filter(|_| !uid.is_root());

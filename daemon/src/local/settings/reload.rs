@@ -8,7 +8,7 @@ use super::{Settings, keys::KEYS};
 /// The outcome of reading the settings again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reload {
-    /// What holds from now on: the new values of live keys, the old values of all others.
+    /// The effective settings: the new values of reloadable keys, and the old values of all others.
     pub settings: Settings,
     /// Keys that changed and hold at once.
     pub applied: Vec<&'static str>,

@@ -44,7 +44,6 @@ pub struct ArchiveEntry {
     pub sha256: String,
 }
 
-/// What a backup is of.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
     /// [`FORMAT`].
@@ -81,7 +80,6 @@ pub struct Manifest {
     pub parts: Vec<ArchiveEntry>,
 }
 
-/// Why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// It is there already.
@@ -92,7 +90,6 @@ pub enum FileError {
     Write {
         /// The file.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },
@@ -101,7 +98,6 @@ pub enum FileError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },
@@ -113,7 +109,6 @@ pub enum FileError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         what: String,
     },
     /// Somebody has compressed it.
@@ -197,7 +192,7 @@ impl BackupWriter {
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let temporary = path.with_file_name(format!(".{name}.{}.new", std::process::id()));
-        // What a process with our id left there, or somebody who waits for secrets to be written.
+        // Delete any file at this name: a leftover, or one planted to capture the secrets.
         let _ = std::fs::remove_file(&temporary);
         let file = OpenOptions::new()
             .write(true)
@@ -284,7 +279,7 @@ fn name_it(temporary: &Path, path: &Path) -> io::Result<()> {
 
 impl Drop for BackupWriter {
     fn drop(&mut self) {
-        // What became of the backup has its own name by now; there is nobody to tell.
+        // A finished backup was already renamed, and a destructor cannot report an error.
         let _ = std::fs::remove_file(&self.temporary);
     }
 }
@@ -296,7 +291,6 @@ fn digest_of(bytes: &[u8]) -> String {
 /// A backup that was read once, from end to end, and is what its manifest says.
 pub struct CheckedBackup {
     path: PathBuf,
-    /// What it is of.
     pub manifest: Manifest,
     /// Digest of the manifest, which stands for the whole backup.
     pub digest: String,

@@ -22,10 +22,9 @@ const COST_MAX: (u32, u32, u32) = (1024 * 1024, 16, 8);
 /// The shortest passphrase in bytes: it is all that stands before the keys.
 const PASSPHRASE_BYTES_MIN: usize = 12;
 
-/// What stands between the cluster's keys and the CA's in what is sealed: neither has it.
+/// The separator between the cluster's keys and the CA's key. Neither contains it.
 const BETWEEN: u8 = 0;
 
-/// Why keys cannot be sealed or opened.
 #[derive(Debug, thiserror::Error)]
 pub enum SealedKeysError {
     /// The passphrase's file cannot be read.
@@ -61,7 +60,6 @@ struct Sealed {
 
 /// Keys that were opened.
 pub struct OpenedKeys {
-    /// What all members share.
     pub cluster: ClusterKeys,
     /// The CA's private key (PEM), if the backup's node had it.
     pub ca_key: Option<Secret<String>>,
@@ -141,7 +139,7 @@ pub fn open(part: &[u8], passphrase: &Secret<String>) -> Result<OpenedKeys, Seal
 }
 
 impl Sealed {
-    /// What the seal covers beside the keys.
+    /// The associated data of the encryption.
     fn authenticated(&self) -> String {
         let Sealed { format, memory_kib, passes, lanes, salt, .. } = self;
         format!("tiebeam backup keys {format} argon2id {memory_kib} {passes} {lanes} {salt}")

@@ -9,12 +9,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a master is looked for.
+/// Timeout for finding a master.
 const MASTER_WAIT: Duration = Duration::from_secs(30);
 /// Pause between two tries.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Why a job did not do what it was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// A file cannot be read.
@@ -37,7 +36,6 @@ pub enum CallError {
     Job {
         /// Its name.
         job: String,
-        /// What it said.
         text: String,
     },
 }
@@ -108,8 +106,8 @@ impl Calls {
     }
 }
 
-/// What a job returned, by the answer to `job_exec`. A node that does not take the call at all says
-/// why in a line.
+/// Extracts a job's output from the response to `job_exec`. A node that refuses the call responds
+/// with one line instead.
 fn output(job: &str, body: &[u8]) -> Result<Value, CallError> {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     let line = String::from_utf8_lossy(body);

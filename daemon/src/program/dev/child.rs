@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{self, SignalKind};
 
-/// How long a node may take to be ready.
+/// Timeout for a node to become ready.
 const READY_WAIT: Duration = Duration::from_secs(30);
-/// How long a node may take to stop by itself.
+/// Timeout for a node to stop by itself.
 const STOP_WAIT: Duration = Duration::from_secs(10);
 
 /// A node that runs; stopped when it is dropped, so that an error leaves nothing behind.
@@ -44,8 +44,8 @@ pub fn program() -> Result<Command, DevError> {
     std::env::current_exe().map(Command::new).map_err(io("find this program"))
 }
 
-/// What stops `dev`: SIGTERM, Ctrl-C, the end of its terminal. They are followed from before the
-/// first process is started, so that one that comes between two steps leaves no node behind.
+/// The signals that stop `dev`: SIGTERM, SIGINT and SIGHUP. They are handled from before the first
+/// child starts, so that no node is left behind.
 pub struct Signals {
     runtime: Runtime,
     followed: Vec<unix::Signal>,

@@ -30,7 +30,6 @@ const ANSWER_WAIT: Duration = Duration::from_secs(120);
 /// Bytes of an answer: a whole State in base64, which is bounded.
 const ANSWER_BYTES_MAX: usize = 512 << 20;
 
-/// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// It is no address.
@@ -63,7 +62,7 @@ pub enum DialError {
 pub struct Reply {
     /// The status.
     pub status: u16,
-    /// Where to ask instead, for a redirect.
+    /// The target of a redirect.
     pub location: Option<String>,
     /// The body.
     pub body: Bytes,

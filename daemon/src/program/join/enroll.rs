@@ -34,12 +34,11 @@ use tokio::time::Instant;
 const MARKER: &str = "joining";
 /// Redirects that are followed: the master may move meanwhile.
 const REDIRECTS_MAX: u32 = 5;
-/// How long it is tried again while there is no master.
+/// The join is retried for this long while there is no master.
 const AGAIN_FOR: Duration = Duration::from_secs(30);
 /// Pause between two tries.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What `join` was asked for.
 pub struct Join {
     /// The data folder.
     pub data: PathBuf,
@@ -47,9 +46,8 @@ pub struct Join {
     pub node_id: u32,
     /// Its name.
     pub name: String,
-    /// Where it listens.
     pub listen: SocketAddr,
-    /// What others are told, if it is not that.
+    /// The address for others, if it differs.
     pub advertise: Option<String>,
     /// `host:port` of any member; it says who the master is.
     pub master: String,
@@ -57,7 +55,6 @@ pub struct Join {
     pub token: Secret<String>,
 }
 
-/// What became of it.
 #[derive(Debug)]
 pub struct Joined {
     /// The cluster's name.
@@ -66,7 +63,6 @@ pub struct Joined {
     pub node_id: u32,
 }
 
-/// Why the node is no member.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// Something that was given does not fit.
@@ -106,7 +102,6 @@ pub enum JoinError {
         node: u32,
         /// Its name.
         name: String,
-        /// Where the others look for it.
         address: String,
     },
     /// The answer does not fit together.
@@ -248,7 +243,7 @@ fn address_in(location: &str) -> Option<String> {
     rest.split('/').next().map(str::to_owned)
 }
 
-/// What a refusal says: the JSON's error, or the line.
+/// The text of a refusal: the JSON's error, or else the plain line.
 fn text_of(body: &[u8]) -> String {
     let value: Value = serde_json::from_slice(body).unwrap_or_default();
     match value["error"].as_str() {
@@ -257,7 +252,6 @@ fn text_of(body: &[u8]) -> String {
     }
 }
 
-/// What the answer holds beside texts.
 struct JoinDetails {
     identity: Identity,
     /// The node, as the cluster's configuration has it.

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, IsTerminal, Write};
 
-/// Why there is no agreement.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfirmError {
     /// Another name was given.
@@ -10,7 +9,6 @@ pub enum ConfirmError {
     Name {
         /// The cluster's name.
         expected: String,
-        /// What was given.
         given: String,
     },
     /// There is nobody to ask.

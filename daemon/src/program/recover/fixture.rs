@@ -76,7 +76,7 @@ pub(crate) fn append(data: &Path, payloads: Vec<Vec<u8>>, commit: u64) {
     log.append(&group).unwrap();
 }
 
-/// What a daemon does now and then: the history up to here, then a snapshot.
+/// Syncs the history and takes a snapshot, as a daemon does.
 pub(crate) fn take_snapshot(data: &Path) {
     let replayed = OfflineState::read(data).unwrap().everything().unwrap();
     let from = Head { index: replayed.from.index, hash: replayed.from.head };

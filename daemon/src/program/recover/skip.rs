@@ -20,7 +20,6 @@ use tiebeam_replica::log::LogSettings;
 use tiebeam_replica::recovery::{self, LOG_FOLDER, RecoveryError};
 use tiebeamd_store::durable::{self, DurableError};
 
-/// What `recover --skip-entry` was asked for.
 #[derive(Clone, Debug)]
 pub struct SkipEntry {
     /// The data folder.
@@ -31,7 +30,6 @@ pub struct SkipEntry {
     pub cluster: Option<String>,
 }
 
-/// Why the entry is as it was.
 #[derive(Debug, thiserror::Error)]
 pub enum SkipError {
     /// A daemon runs on the folder, or it is not the caller's.
@@ -56,7 +54,6 @@ pub enum SkipError {
     NoEntry {
         /// The entry.
         index: u64,
-        /// Where the log ends.
         last: u64,
     },
     /// It stops nobody.
@@ -85,7 +82,6 @@ pub enum SkipError {
     Sync(#[source] DurableError),
 }
 
-/// What became of the entry.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Skipped {
     /// It is skipped from now on.
@@ -158,7 +154,7 @@ fn was_applied(data: &Path, kept: &OfflineState, index: u64, own: u64) -> bool {
     before.is_ok_and(|before| newest_record(data).is_ok_and(|newest| newest > before))
 }
 
-/// What the entry is, in a few words; parameters are not shown.
+/// Describes the entry in a few words, without its parameters.
 fn describe(entry: &Result<Proposal, DecodeError>) -> String {
     match entry {
         Ok(Proposal { body: Body::Submit(submission), .. }) => {

@@ -31,7 +31,6 @@ const JOB_WAIT: Duration = Duration::from_secs(70);
 /// Hosts beside the address that a certificate is made out to.
 const HOSTS_MAX: usize = 8;
 
-/// Why a node is not let in.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     /// The request is not well formed.
@@ -48,7 +47,6 @@ pub enum Refusal {
     Job {
         /// Its id.
         job: String,
-        /// What it says.
         text: String,
     },
     /// The node's program is too old for this cluster.
@@ -77,7 +75,7 @@ impl Refusal {
     }
 }
 
-/// What is answered to one request.
+/// Handles one join request.
 pub async fn answer(engine: Arc<Engine>, call: JoinCall) -> (StatusCode, Value) {
     match join(&engine, call).await {
         Ok(answer) => (StatusCode::OK, json!(answer)),
@@ -102,7 +100,7 @@ async fn join(engine: &Arc<Engine>, call: JoinCall) -> Result<JoinAnswer, Refusa
         }
         asked => asked?,
     };
-    // What the answer needs is looked for before anything is done.
+    // Read everything that the response needs before changing anything.
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
     let ca = ca.map_err(|_| Refusal::NotNow("the authority's certificate cannot be read"))?;
     let key = engine.keys.authority_key();

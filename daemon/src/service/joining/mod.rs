@@ -8,7 +8,7 @@ pub mod token;
 
 use serde::{Deserialize, Serialize};
 
-/// What the new node sends. It has no `Debug`: it holds a token.
+/// The new node's request. It has no `Debug`, because it holds a token.
 #[derive(Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The token's text.
@@ -42,7 +42,7 @@ pub struct KnownMember {
     pub key_hash: String,
 }
 
-/// What it gets. It has no `Debug`: it holds the cluster's keys.
+/// The master's response. It has no `Debug`, because it holds the cluster's keys.
 #[derive(Serialize, Deserialize)]
 pub struct JoinAnswer {
     /// The cluster's id.

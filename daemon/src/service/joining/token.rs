@@ -8,7 +8,7 @@ use crate::local::secret::Secret;
 use subtle::ConstantTimeEq;
 use tiebeam_proto::canonical::hex;
 
-/// What every token begins with.
+/// The prefix of every join token.
 const PREFIX: &str = "tbj1";
 /// Digits of a fingerprint in a token.
 const PIN_DIGITS: usize = 32;

@@ -53,13 +53,13 @@ pub(super) const EVENTS: Method = Method {
 
 /// Events of one answer or one pull.
 const PAGE: usize = 256;
-/// Where a new subscription begins: at the filter's cursor, or now.
+/// The start of a new subscription: the filter's cursor, or now.
 fn first_place(engine: &Engine, filter: &Filter) -> SubscriberCursor {
     let cursor = filter.since.unwrap_or_else(|| engine.applied.newest_event());
     SubscriberCursor { cursor, words: engine.metrics.progress.count() }
 }
 
-/// What one look at the retained events gives: what to deliver, and where to go on.
+/// The next events to deliver, and the cursor after them.
 fn page(
     engine: &Engine,
     user: &str,
@@ -74,7 +74,7 @@ fn page(
     }
     let here = page.gap.map_or(at.cursor, |(_, to)| to);
     let cursor = page.events.last().map_or(here, |event| event.cursor);
-    // Who is in the cluster is no secret: node_list is for everyone.
+    // Membership events are public, because everyone may run node_list.
     let open = |event: &Event| {
         matches!(
             event.what,

@@ -105,8 +105,8 @@ pub(super) const JOB_FILE: Method = Method {
     run: |engine, call, arguments| Box::pin(job_file(engine, call, arguments)),
 };
 
-/// How long `job_file` and `job_info` wait for a record to be final: for a change, its committed
-/// stamp, which follows the answer to its caller by some milliseconds.
+/// `job_file` and `job_info` wait this long for a final record. A change's committed stamp follows
+/// the caller's response by some milliseconds.
 const STAMP_WAIT: Duration = Duration::from_secs(2);
 
 async fn job_start(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {

@@ -24,7 +24,6 @@ use tiebeamd_front::service::{Call, MethodClass};
 
 pub use events::subscribed;
 
-/// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
     /// Whoever is logged in; what it shows or does is checked per object inside.
@@ -40,15 +39,13 @@ pub type MethodFn = fn(Arc<Engine>, Call, Arguments) -> BoxFuture<'static, Resul
 pub struct Method {
     /// Its name.
     pub name: &'static str,
-    /// Where it may run.
     pub class: MethodClass,
-    /// Who may call it.
     pub right: Right,
     /// Its arguments in positional order.
     pub arguments: &'static [&'static str],
     /// Result type and argument types, in XML-RPC's names, one list per form.
     pub signatures: &'static [&'static [&'static str]],
-    /// What it does.
+    /// The help text.
     pub help: &'static str,
     /// The function.
     pub run: MethodFn,
@@ -114,7 +111,7 @@ pub(crate) fn user_of(call: &Call) -> &str {
     call.caller.as_ref().map_or("", |caller| caller.user.as_str())
 }
 
-/// How often a call that waits looks at what nobody tells of: whether this node's disk hangs.
+/// A waiting call polls at this interval for a hung disk, which causes no event.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Resolves when the caller's login is revoked; a call that waits then answers.

@@ -57,7 +57,7 @@ async fn job_output(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
     }))
 }
 
-/// What a command of the job printed, as one text.
+/// A command's complete output as one string.
 pub(super) async fn full_text(
     engine: &Arc<Engine>,
     record: &JobRecord,

@@ -168,7 +168,7 @@ async fn user_init(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Valu
     init_answer(&record)
 }
 
-/// What the end of the job is for its caller, whose secret was right before it began.
+/// The response of `user_init` for a caller whose secret was valid when the job began.
 fn init_answer(record: &JobRecord) -> Result<Value, RpcError> {
     match record.outcome {
         Some(Outcome::Ok) => Ok(json!(true)),

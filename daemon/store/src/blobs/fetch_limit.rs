@@ -12,7 +12,6 @@ use tokio::sync::Notify;
 /// Blobs that are fetched at once.
 const AT_ONCE: usize = 2;
 
-/// Who fetches.
 #[derive(Debug, Default)]
 pub(super) struct FetchLimit {
     under_way: Mutex<BTreeSet<String>>,

@@ -31,7 +31,7 @@ use tiebeam_proto::canonical;
 pub const PIECE_BYTES: usize = 1 << 20;
 /// Bytes of a blob, at most: what a command may ask to be kept.
 pub const BYTES_MAX: u64 = 1 << 30;
-/// What the name of the file with a blob's jobs ends with.
+/// The suffix of the file that lists a blob's jobs.
 const JOBS: &str = ".jobs";
 
 /// Counts unfinished files, for their names.
@@ -43,7 +43,7 @@ pub enum BlobError {
     /// The name is no digest.
     #[error("that is no digest")]
     Name,
-    /// What came is not what the name says.
+    /// The received bytes do not match the digest.
     #[error("what came has another digest: {0}")]
     Other(String),
     /// It is longer than a blob may be.
@@ -52,11 +52,10 @@ pub enum BlobError {
     /// The disk failed.
     #[error("cannot {operation} {}", .path.display())]
     Io {
-        /// What was tried, as a verb.
+        /// The failed operation, as a verb.
         operation: &'static str,
         /// The file or folder.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 pub const NAMED_MAX: usize = 1_000;
 /// Bytes of a text that another member sends: jobs that have not ended are named, too.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
-/// What the line begins with that stands for archived jobs.
+/// The prefix of the line for archived jobs.
 const RECORDS: &str = "records ";
 
 /// The jobs of a blob.
@@ -65,7 +65,7 @@ impl BlobRefs {
         self.jobs.is_empty() && self.records == 0
     }
 
-    /// What of the other's these lack.
+    /// The references of `other` that these lack.
     pub fn lacking(&self, other: &BlobRefs) -> BlobRefs {
         let known: BTreeSet<&String> = self.jobs.iter().collect();
         let jobs = other.jobs.iter().filter(|job| !known.contains(job)).cloned().collect();

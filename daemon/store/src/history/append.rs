@@ -21,7 +21,6 @@ use std::sync::Arc;
 use tiebeam_proto::chain::{self, GENESIS, Hash, Head};
 use tiebeam_proto::record::Archived;
 
-/// What was found when the history was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Opened {
     /// The newest record's index; 0 if there is none.
@@ -200,8 +199,7 @@ impl Segments {
         };
         let (last, bytes) = (segment.last(), segment.extent().bytes);
         let file = writable(&segment.path)?;
-        // What a crash left unsynced is made durable before anything is put behind it, be it here
-        // or in the next segment.
+        // Sync what a crash left unsynced before appending anything, here or in the next segment.
         file.sync_data().map_err(HistoryError::io("sync", &segment.path))?;
         if self.head.is_some_and(|head| head.index == last) && bytes < self.segment_bytes {
             self.durable_to = bytes;

@@ -36,7 +36,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use tiebeam_proto::chain::{self, GENESIS, Hash};
 
-/// Why a parcel is not what belongs into the gap.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackfillError {
     /// The record at its end has not the hash that the record behind it follows.
@@ -53,19 +52,14 @@ pub enum BackfillError {
     Start,
 }
 
-/// What became of a parcel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackfillOutcome {
     /// It was taken.
-    Taken {
-        /// How many records it has.
-        records: u64,
-    },
+    Taken { records: u64 },
     /// It is not what is wanted now: a newer gap has opened, or the floor has risen.
     NotWanted,
 }
 
-/// What is to be asked for next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Wanted {
     from: u64,
@@ -368,7 +362,7 @@ fn next_block<'a>(bytes: &mut &'a [u8]) -> Option<(Header, &'a [u8])> {
     header.holds(stored).then_some((header, stored))
 }
 
-/// What a part holds, if it is whole.
+/// Reads a written batch; `None` if it is incomplete.
 fn read(path: &Path) -> Option<WrittenBatch> {
     let first = path.file_stem()?.to_str()?.parse().ok()?;
     let scan = recover::scan(path, first, true).ok()?;

@@ -47,7 +47,6 @@ const DIGESTED: u32 = u32::MAX - 1;
 /// Bytes in front of each record inside a block.
 pub(super) const RECORD_OVERHEAD: usize = 36;
 
-/// What a block says of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     /// Whether pruned records may have digests.
@@ -138,12 +137,11 @@ pub(super) struct Block {
     pub(super) first: u64,
     previous: Hash,
     raw: Vec<u8>,
-    /// Where each record's length stands in `raw`.
+    /// The offset of each record's length in `raw`.
     starts: Vec<u32>,
     has_digests: bool,
 }
 
-/// What a block holds of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordBody<'a> {
     /// Its canonical JSON.
@@ -175,12 +173,12 @@ pub(super) struct StoredRecord<'a> {
     pub(super) this: Hash,
     /// `None` if it was pruned.
     pub(super) canonical: Option<&'a [u8]>,
-    /// What is left of it beside its hash, if it was pruned.
+    /// The digest that remains of a pruned record.
     pub(super) digest: Option<Hash>,
 }
 
 impl<'a> StoredRecord<'a> {
-    /// What the block holds of it.
+    /// The record's stored form.
     pub(super) fn body(&self) -> RecordBody<'a> {
         self.canonical.map_or(RecordBody::Pruned(self.digest), RecordBody::Whole)
     }

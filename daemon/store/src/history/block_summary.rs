@@ -225,7 +225,7 @@ fn flags(facts: &IndexFields) -> u8 {
         Subject::Audit => 2,
         Subject::Tree | Subject::Other => 3,
     };
-    // What is no job has no kind: there the bits tell a full tree from what is not known.
+    // A record that is no job has no kind, so its bits mark full trees instead.
     let kind = match facts.kind {
         _ if facts.subject == Subject::Tree => 0,
         _ if facts.subject == Subject::Other => 3,

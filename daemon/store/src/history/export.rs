@@ -15,7 +15,6 @@ pub struct Piece {
     pub name: String,
     /// The file, at its beginning.
     pub file: File,
-    /// How many of its bytes belong to the backup.
     pub bytes: u64,
 }
 

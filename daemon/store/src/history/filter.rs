@@ -49,16 +49,14 @@ fn is_device_job(name: &str) -> bool {
     ["device_", "firmware_f", "vcenter_"].iter().any(|start| name.starts_with(start))
 }
 
-/// What to look for; an empty filter finds everything that the caller may see.
+/// A search filter. An empty one matches everything that the caller may see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     /// The job's name.
     pub name: Option<String>,
-    /// Who started it.
     pub user: Option<String>,
     /// The master that took it, or a node that one of its commands ran on.
     pub node: Option<u32>,
-    /// How it ended.
     pub outcome: Option<Outcome>,
     /// Its last stage.
     pub stage: Option<Stage>,
@@ -90,9 +88,8 @@ pub struct Filter {
 /// A filter with the place and size of the page, as `job_history` takes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
-    /// What to look for.
     pub filter: Filter,
-    /// Where to go on; from the page before.
+    /// The cursor from the previous page.
     pub cursor: Option<String>,
     /// Records of the page, 1 to [`PAGE_RECORDS_MAX`].
     pub limit: usize,

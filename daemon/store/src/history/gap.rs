@@ -17,7 +17,7 @@ impl Shared {
         *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Which records from `floor` on are not here, as ranges from and to, oldest first.
+    /// The missing records from `floor` on, as inclusive ranges, oldest first.
     pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
         // Before the segments: one that is filled in meanwhile must not look like a gap.
         let end = self.skipped().map_or(0, |head| head.index);
@@ -90,7 +90,7 @@ impl History {
         self.shared.floor().max(1)
     }
 
-    /// How many records from State's floor on are not here and were not collected yet.
+    /// The number of records above State's floor that are neither stored nor fetched.
     pub fn gap_records(&self) -> u64 {
         let gaps = self.shared.gaps(self.floor());
         let missing: u64 = gaps.iter().map(|(from, to)| to + 1 - from).sum();

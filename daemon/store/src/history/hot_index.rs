@@ -27,7 +27,6 @@ use std::path::{Path, PathBuf};
 /// Bytes that sled may keep in memory: an idle daemon is to stay small.
 const CACHE_BYTES: u64 = 4 << 20;
 
-/// Why the hot index could not do what it was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
     /// The engine refused.
@@ -197,14 +196,14 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Where a job's record is noted.
+    /// The key of a job's record.
     pub(super) fn job(id: JobId) -> Shared {
         let high = id.sequence >> SHARED_BITS;
         let key = key(b'j', &[&id.node.to_be_bytes(), &high.to_be_bytes()]);
         Shared { key, low: low(id.sequence) }
     }
 
-    /// Where the record that made a revision is noted.
+    /// The key of the record that made a revision.
     pub(super) fn revision(revision: u64) -> Shared {
         let high = revision >> SHARED_BITS;
         Shared { key: key(b'r', &[&high.to_be_bytes()]), low: low(revision) }

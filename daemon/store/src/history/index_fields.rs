@@ -45,7 +45,6 @@ impl std::fmt::Display for JobId {
     }
 }
 
-/// What a record is about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Subject {
     /// It is the record of this job.
@@ -64,17 +63,14 @@ pub enum Subject {
 /// By what a record is found, and what a list shows of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IndexFields {
-    /// What it is about.
     pub subject: Subject,
-    /// What the job may do.
     pub kind: Option<Kind>,
-    /// How the job ended.
     pub outcome: Option<Outcome>,
     /// Whether its last stage is `committed`; else it is `finished`.
     pub committed: bool,
     /// The job's name, or the word of the audit record.
     pub name: String,
-    /// Who started it, or whom the audit record is about; empty if nobody.
+    /// The job's user, or the subject of an audit record; empty if there is none.
     pub user: String,
     /// The master that took it and the nodes of its commands, sorted.
     pub nodes: Vec<u32>,
@@ -244,7 +240,7 @@ impl IndexFields {
         }
     }
 
-    /// What is known of a pruned record: a read, not earlier than this.
+    /// The fields of a pruned record: it was a read, not earlier than this.
     pub(super) fn pruned(since_us: i64) -> IndexFields {
         let kind = Some(Kind::Read);
         IndexFields { kind, begun: since_us, ended: since_us, ..IndexFields::default() }

@@ -32,7 +32,7 @@ pub(super) struct Indexer {
     pub(super) index: Box<dyn HotIndex>,
     /// The oldest record whose rows are in.
     pub(super) from: u64,
-    /// Why it was made again, if it was.
+    /// The reason for a rebuild, if there was one.
     pub(super) rebuilt: Option<String>,
 }
 

@@ -4,7 +4,6 @@ use super::SEGMENT_BYTES;
 use std::path::PathBuf;
 use tiebeam_proto::chain::Head;
 
-/// How to open a history.
 #[derive(Clone, Debug)]
 pub struct HistoryOptions {
     /// `<data>/history`.

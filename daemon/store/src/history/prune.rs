@@ -37,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Attempts before the segment is left as it is for now.
 const ATTEMPTS: u32 = 6_000;
 
-/// What State says of records that are pruned. The indices only rise.
+/// State's bounds for pruned records. The indexes only rise.
 #[derive(Debug, Default)]
 pub(super) struct PruneState {
     /// State's: reads below it are hidden.
@@ -62,8 +62,8 @@ impl PruneState {
         self.durable_below.load(Relaxed).min(released.saturating_add(1)).min(self.below())
     }
 
-    /// Where the second chain begins: the first record, and the link that it follows; 0 if there is
-    /// no second chain.
+    /// The start of the second chain: its first record, and the link before it. 0 if there is no
+    /// second chain.
     pub(super) fn proof(&self) -> (u64, Hash) {
         *self.proof.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -33,13 +33,12 @@ use tiebeam_proto::time::Time;
 /// Bytes that one call of [`History::range`] gives at most, but for a single larger record.
 const RANGE_BYTES_MAX: usize = 1 << 20;
 
-/// What a record counts in [`History::links`] beside its own bytes.
+/// A record's overhead in [`History::links`].
 const LINK_BYTES: usize = 100;
 
 /// Records that one page of [`History::revisions`] looks at: each costs a block.
 const REVISIONS_SCANNED_MAX: usize = 2_000;
 
-/// What writer and readers share.
 pub(super) struct Shared {
     pub(super) library: Arc<SegmentSet>,
     pub(super) hot: RwLock<Option<Indexer>>,
@@ -47,11 +46,11 @@ pub(super) struct Shared {
     pub(super) metrics: Metrics,
     /// State's floor: readers see nothing below it, whether it was removed yet or not.
     pub(super) floor: AtomicU64,
-    /// Which records of reads are pruned, and how far that may go on disk.
+    /// The pruned records of reads, and how far they may be removed from disk.
     pub(super) reads: PruneState,
     /// The head that State jumped to last; what lies below it may be missing.
     pub(super) skipped: Mutex<Option<Head>>,
-    /// What was collected for a gap.
+    /// The batches that were fetched for a gap.
     pub(super) filler: Mutex<Backfill>,
 }
 
@@ -165,11 +164,11 @@ impl History {
                 return Ok(Some(index));
             }
         }
-        // What no index file has may be among the newest: without the hot index nobody knows.
+        // A job that no index file has may be a recent one, which only the hot index could find.
         note
     }
 
-    /// What became known of a job after its record was final, oldest first.
+    /// The facts that were added after the job's record was final, oldest first.
     ///
     /// # Errors
     /// Damage, or what the operating system or the index said.
@@ -375,13 +374,13 @@ impl History {
         next.into_iter().chain(pending).min().unwrap_or(u64::MAX)
     }
 
-    /// Where the second chain begins: the first record, and the link that it follows; 0 if there is
-    /// no second chain.
+    /// The start of the second chain: its first record, and the link before it. 0 if there is no
+    /// second chain.
     pub fn proof(&self) -> (u64, Hash) {
         self.shared.reads.proof()
     }
 
-    /// Where the segments are.
+    /// The directory of the segments.
     pub fn folder(&self) -> &Path {
         &self.shared.library.folder
     }
@@ -398,7 +397,7 @@ impl History {
         segment.or_else(|| self.shared.queue.oldest_from(0))
     }
 
-    /// Which records between `floor` and the newest are not here, as ranges from and to.
+    /// The missing records between `floor` and the newest, as inclusive ranges.
     pub fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
         self.shared.gaps(floor)
     }

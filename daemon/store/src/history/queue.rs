@@ -18,11 +18,11 @@ pub(super) const PENDING_RECORDS_MAX: usize = 8192;
 /// Bytes of records that may wait; one record always may.
 const PENDING_BYTES_MAX: usize = 32 << 20;
 
-/// How long a small block waits for company. Readers see its records meanwhile, and nobody who
-/// waits for a sync waits for this.
+/// A small block waits this long for more records. Readers see its records meanwhile, and a sync
+/// does not wait for it.
 const LINGER: Duration = Duration::from_millis(20);
 
-/// What a waiter for a sync is told: up to where the history is durable.
+/// The callback of a sync, which gets the last durable record.
 pub(super) type Synced = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>;
 
 /// A wish to the history thread.
@@ -63,7 +63,6 @@ struct Inner {
     failed: Option<Arc<str>>,
 }
 
-/// What the thread has to do next.
 pub(super) struct WriterWork {
     pub(super) records: Vec<Pending>,
     pub(super) commands: Vec<WriterCommand>,
@@ -222,7 +221,7 @@ impl Queue {
         self.lock().pending.range(index..).next().map(|(index, _)| *index)
     }
 
-    /// How many records wait, and their bytes.
+    /// The number and the bytes of queued records.
     pub(super) fn load(&self) -> (usize, usize) {
         let inner = self.lock();
         (inner.pending.len(), inner.bytes)

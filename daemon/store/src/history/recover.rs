@@ -13,7 +13,6 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use tiebeam_proto::chain::{GENESIS, Hash};
 
-/// What a segment file holds.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) places: Vec<BlockLocation>,
@@ -80,7 +79,7 @@ struct Window<'a> {
     file: File,
     path: &'a Path,
     length: u64,
-    /// Where `bytes` begin in the file.
+    /// The offset of `bytes` in the file.
     begin: u64,
     bytes: Vec<u8>,
 }

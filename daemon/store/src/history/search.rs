@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// Records of one page at most; a page of 1,000 summaries has about 300 KB.
 pub const PAGE_RECORDS_MAX: usize = 1_000;
 
-/// What a page may cost: 1 per record whose facts are looked at, 4 per outline; about 30 ms.
+/// The work limit of a page, about 30 ms. A record costs 1, and a block summary 4.
 const BUDGET: usize = 100_000;
 
 /// Outlines that are read from the hot index at once.
@@ -34,7 +34,7 @@ const OUTLINES: usize = 32;
 pub struct Page {
     /// Summaries, newest first.
     pub records: Vec<Value>,
-    /// Where to go on; `None` at the end. A page may be short, even empty, and have one.
+    /// The next page's cursor; `None` at the end. A short or empty page may have one.
     pub cursor: Option<String>,
 }
 

@@ -13,14 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tiebeam_proto::chain::Hash;
 
-/// Where a block begins, and with which record.
+/// A block's offset and its first record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BlockLocation {
     pub(super) first: u64,
     pub(super) offset: u64,
 }
 
-/// What changes about a segment while it grows.
 #[derive(Clone, Debug)]
 pub(super) struct Extent {
     /// The hash that the first record follows.
@@ -92,7 +91,7 @@ impl Segment {
         File::open(&self.path).map_err(HistoryError::io("open", &self.path))
     }
 
-    /// Where the block with this record begins.
+    /// The location of the block with this record.
     pub(super) fn place(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
         {
             let extent = self.extent();

@@ -61,7 +61,6 @@ impl Section {
     }
 }
 
-/// Where a section lies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) offset: u64,
@@ -69,7 +68,7 @@ pub(super) struct Span {
     pub(super) crc: u32,
 }
 
-/// What an index file says of its segment; the part that stays in memory.
+/// The footer of an index file, which stays in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Footer {
     pub(super) first: u64,
@@ -265,7 +264,7 @@ impl SegmentIndex {
         Ok(bytes)
     }
 
-    /// Where the block with this record begins in the segment.
+    /// The location of the block with this record.
     pub(super) fn place(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
         let file = self.file()?;
         let after = self.up_to::<16>(&file, Section::Places, &index.to_be_bytes())?;

@@ -26,7 +26,6 @@ const VERSION: u8 = 1;
 #[derive(Debug)]
 pub struct RecordBatch(pub(super) Block);
 
-/// Why bytes are no parcel.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordBatchError {
     /// The sender has none of the records that were asked for.

@@ -23,11 +23,10 @@ const PROBLEMS_MAX: usize = 100;
 pub struct Problem {
     /// The file.
     pub path: PathBuf,
-    /// What is wrong, and where in it.
+    /// The fault and its position.
     pub what: String,
 }
 
-/// What a check found.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// Segments that were read.
@@ -50,7 +49,6 @@ pub struct Report {
     pub gaps: Vec<(u64, u64)>,
     /// Bytes of a torn tail: never acknowledged, cut at the next start.
     pub torn_bytes: u64,
-    /// How many problems there are.
     pub problem_count: u64,
     /// The first of them.
     pub problems: Vec<Problem>,
@@ -96,7 +94,6 @@ impl Report {
     }
 }
 
-/// What State says of the second chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Proven {
     /// Its first record; 0 if there is none.
@@ -126,16 +123,14 @@ pub fn verify_behind(folder: &Path, begin: Head, proven: Proven) -> Result<Repor
     verify_while(folder, Walk { begin: Some(begin), ..Walk::to(None, proven) }, || ())
 }
 
-/// How far a check goes, and where it is.
 #[derive(Default)]
 pub(super) struct Walk {
     /// The last record to look at.
     upto: Option<u64>,
-    /// What stood before the oldest record that is kept.
+    /// The head before the oldest stored record.
     begin: Option<Head>,
     /// The last record that was seen; none behind damage.
     head: Option<Head>,
-    /// What the second chain is to be.
     proven: Proven,
     /// The link of the last record that was seen; none before the second chain, and behind a gap.
     link: Option<Hash>,

@@ -33,7 +33,7 @@ const SYNC_EVERY: Duration = Duration::from_secs(1);
 /// The hot index is synced this often: it only saves work at the next start.
 const INDEX_SYNC_EVERY: Duration = Duration::from_secs(10);
 
-/// How often an index that is out of use is tried to be made again.
+/// The interval for retrying a failed rebuild of the index.
 const INDEX_AGAIN: Duration =
     if cfg!(test) { Duration::from_millis(20) } else { Duration::from_secs(10) };
 
@@ -43,7 +43,7 @@ const ROOM_AGAIN: Duration = Duration::from_millis(100);
 /// Blocks whose rows are removed in one go: about 10 ms of work, with records waiting.
 const RETIRE_BLOCKS: usize = 8;
 
-/// What the history counts. Everything is since the start, but for the positions.
+/// The history's counters since the start, and its current positions.
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// Index of the newest record in a segment.
@@ -87,7 +87,6 @@ pub struct HistoryThread {
     pub handle: HistoryHandle,
     /// Reads; cheap to clone.
     pub history: History,
-    /// What was found at the opening.
     pub opened: Opened,
     join: JoinHandle<()>,
 }
@@ -247,7 +246,6 @@ impl HistoryHandle {
         let _ = self.shared.queue.push_command(WriterCommand::Mark(name.to_owned(), value));
     }
 
-    /// What the history counts.
     pub fn metrics(&self) -> &Metrics {
         &self.shared.metrics
     }
@@ -258,7 +256,6 @@ impl HistoryHandle {
     }
 }
 
-/// What the other thread does with a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Work {
     Seal,
@@ -266,7 +263,7 @@ enum Work {
     Prune(u64),
 }
 
-/// Who waits until this record is durable.
+/// A record number, and the callback for when it is durable.
 type Waiter = (u64, Synced);
 
 struct Writer {
@@ -276,8 +273,8 @@ struct Writer {
     waiters: Vec<Waiter>,
     /// The thread that seals or prunes a segment: one at a time.
     sealing: Option<JoinHandle<(Work, Result<(), HistoryError>)>>,
-    /// What was begun and has not ended well, with the segment's first record: it keeps no other
-    /// segment back, and is tried again at the next full one, or when more reads may go.
+    /// Failed work, with its segment's first record. It blocks no other segment, and is retried at
+    /// the next full segment or the next pruning.
     tried: Vec<(Work, u64)>,
     /// Reads below this record are out of this many segments, or could not be taken out.
     pruned: (u64, usize),
@@ -293,11 +290,12 @@ struct Writer {
 
 impl Writer {
     fn run(mut self) {
-        // Who archives must hear of a panic, too, or it waits for room for ever.
+        // A panic must reach the apply thread too, which would otherwise wait for queue space for
+        // ever.
         let worked = catch_unwind(AssertUnwindSafe(|| self.work()));
         self.stop_sealing.store(true, Relaxed);
         if let Some(sealing) = self.sealing.take() {
-            // What it leaves undone is done at the next start.
+            // Unfinished sealing is done at the next start.
             let _ = sealing.join();
         }
         let failed = match worked {
@@ -334,7 +332,7 @@ impl Writer {
         }
     }
 
-    /// How long nothing need happen by itself.
+    /// The time until the next periodic task.
     fn wait(&self) -> Option<Duration> {
         let metrics = &self.shared.metrics;
         if self.sealing.is_some() {

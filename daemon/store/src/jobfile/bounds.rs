@@ -10,9 +10,9 @@ use tiebeam_proto::jobfile::bounds::{Bounds, NAME};
 /// The bounds of one folder.
 pub(super) struct BoundsFile {
     path: PathBuf,
-    /// What holds, or is about to.
+    /// The bounds in force, or about to be.
     pub(super) now: Bounds,
-    /// What the file says; `None` while there is none.
+    /// The bounds on disk; `None` while there is no file.
     written: Option<Bounds>,
 }
 

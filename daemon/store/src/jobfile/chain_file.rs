@@ -141,7 +141,8 @@ pub(super) fn days_to(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> {
     }
     let kept = found.iter().filter_map(|(_, span)| span.filter(|(_, last)| *last > cut));
     let below = kept.map(|(first, _)| first).min().map_or(cut + 1, |first| first.min(cut + 1));
-    // What ended after midnight has its file on the day before, which may have no lines.
+    // A job that ended after midnight has its file under the previous day, which may have no chain
+    // lines.
     let goes = |span: &Option<(u64, u64)>| span.is_none_or(|(_, last)| last < below);
     let newest = found.iter().rposition(|(_, span)| span.is_some() && goes(span));
     found.truncate(newest.map_or(0, |at| at + 1));
@@ -209,7 +210,7 @@ pub(super) fn cut_torn(file: &File) -> io::Result<u64> {
     Ok(last.and_then(number_of).unwrap_or(0))
 }
 
-/// Where the lines of records up to `upto` end. Lines are sorted, so this is a binary search.
+/// The offset after the line of record `upto`. Lines are sorted, so this is a binary search.
 fn end_of(file: &File, length: u64, upto: u64) -> io::Result<u64> {
     let (mut low, mut high) = (0, length);
     while low < high {

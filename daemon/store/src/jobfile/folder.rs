@@ -12,7 +12,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::LINES_NAME;
 
-/// How many job files there may be. Whichever is reached first counts.
+/// The limits on job files. The first one that is reached counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Files: about 20 seconds of the highest rate, or a year of an ordinary cluster.
@@ -78,7 +78,6 @@ pub(super) fn remove_day(day: &Path) -> io::Result<()> {
     fs::remove_dir_all(day)
 }
 
-/// What a day's folder holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Day {
     files: usize,
@@ -128,7 +127,7 @@ impl Folder {
         }
     }
 
-    /// Where the file of a job that was submitted on this day lies.
+    /// The path of the file of a job that was submitted on this day.
     pub(super) fn file(&self, id: JobId, day: (u32, u32, u32)) -> PathBuf {
         day_path(&self.path, day).join(format!("{id}.yaml"))
     }

@@ -41,10 +41,10 @@ const NICE: i32 = 10;
 /// a fifth, three nodes on one machine lost a third of what the cluster could do.
 const REST: u32 = 19;
 
-/// How often it looks for new records when there is nothing to do.
+/// The interval for polling new records while idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long it rests after an error.
+/// The pause after an error.
 const AFTER_ERROR: Duration = Duration::from_secs(1);
 
 /// Files that are written between two looks at the clock: about 5 ms.
@@ -64,21 +64,16 @@ const FILES_MARK: &str = "jobfile.files";
 const LINES_MARK: &str = "jobfile.lines";
 const READS_MARK: &str = "jobfile.reads";
 
-/// How to start a projection.
 pub struct ProjectionOptions {
     /// `<data>/jobs`.
     pub folder: PathBuf,
-    /// Where records come from.
     pub history: History,
-    /// Where watermarks go.
     pub handle: HistoryHandle,
-    /// How many jobs wait on this node just now; the caller keeps it true.
+    /// The number of jobs that wait on this node. The caller updates it.
     pub jobs_waiting: Arc<AtomicU64>,
-    /// How many files there may be.
     pub limits: Limits,
 }
 
-/// What the projection counts.
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// The newest record that it has seen.
@@ -101,7 +96,6 @@ pub struct Metrics {
 
 /// A running projection.
 pub struct Projection {
-    /// What it counts.
     pub metrics: Arc<Metrics>,
     ending: Arc<Ending>,
     join: JoinHandle<()>,
@@ -145,7 +139,7 @@ impl Projection {
     }
 }
 
-/// What is still to be written: ranges of records, oldest first; the newest is written first.
+/// The ranges of records that have no files yet, oldest first. The newest is written first.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Due {
     ranges: VecDeque<(u64, u64)>,
@@ -358,8 +352,8 @@ impl<'a> Worker<'a> {
         AFTER_ERROR
     }
 
-    /// What was cut needs neither file nor line any more: whole days go. If some of it never had
-    /// its line, the lines before it are no part of the chain that follows: then all days go.
+    /// Deletes the days whose records were truncated. If a truncated record never got its chain
+    /// line, the earlier lines cannot be linked, and all days are deleted.
     fn pass_over_cut(&mut self) -> io::Result<()> {
         let cut = self.start.history.floor() - 1;
         if cut == self.cut {

@@ -14,7 +14,6 @@ use std::path::PathBuf;
 use tiebeam_proto::chain::{Hash, to_text};
 use tiebeam_proto::proof::{self, LINES_NAME, ProofLine};
 
-/// How far the lines go.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ProofFile {
     /// The newest record that has its line, and its link.

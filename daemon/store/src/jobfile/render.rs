@@ -33,7 +33,7 @@ pub fn unarchived(record: &Value) -> String {
     jobfile::render(record, &[], None)
 }
 
-/// What apply archived is JSON; anything else is shown as an empty record with its place.
+/// Parses a record. Apply archives only JSON, and anything else shows as an empty record.
 pub(super) fn value(canonical: &[u8]) -> Value {
     serde_json::from_str(std::str::from_utf8(canonical).unwrap_or_default()).unwrap_or_default()
 }

@@ -12,15 +12,15 @@ use crate::cli::output::screen::print_stderr;
 use crate::cli::session::Session;
 use serde_json::{Value, json};
 
-/// What is wanted, and how it is asked for.
+/// A change that awaits confirmation.
 pub(super) struct PendingChange<'a> {
     /// The job that does it.
     pub job: &'a str,
-    /// Where.
+    /// The path that changes.
     pub path: &'a str,
-    /// What a person is asked.
+    /// The prompt.
     pub question: String,
-    /// Why; kept in the record.
+    /// The reason, for the record.
     pub reason: Option<String>,
     /// Nobody is asked.
     pub yes: bool,
@@ -113,7 +113,7 @@ pub(super) fn last_change(session: &mut Session, path: &str) -> Result<Value, Fa
     Ok(log.result_output.map(|list| list[0]["revision"].clone()).unwrap_or_default())
 }
 
-/// What `expect_revision` is to be: 0 where the diff shows that there is nothing yet.
+/// The value for `expect_revision`: 0 if the diff shows that the path is new.
 fn expected(diff: &Value, path: &str, last_change: Value) -> Value {
     let added = |change: &Value| {
         let below = change["path"].as_str().and_then(|added| path.strip_prefix(added));

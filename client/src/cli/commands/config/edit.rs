@@ -79,7 +79,7 @@ fn write_new(text: &str) -> Result<PathBuf, Failure> {
     }
 }
 
-/// What stands in the file once the editor has ended.
+/// Runs the editor, and returns the file's content afterwards.
 fn edited(path: &Path) -> Result<String, Failure> {
     let named = ["VISUAL", "EDITOR"].iter().find_map(|name| std::env::var(name).ok());
     let editor = named.filter(|text| !text.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());

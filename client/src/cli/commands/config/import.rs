@@ -70,7 +70,7 @@ fn holds_null(value: &Value) -> bool {
     }
 }
 
-/// Where to merge, what, and which sections of the file are left out.
+/// Returns the target path, the value to merge, and the sections of the file that are left out.
 fn chosen(
     file: &Path,
     content: &[u8],

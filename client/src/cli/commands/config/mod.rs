@@ -123,7 +123,7 @@ fn params<const N: usize>(members: [(&str, Value); N]) -> Value {
     Value::Object(given.map(|(key, value)| (key.to_owned(), value)).collect::<Map<_, _>>())
 }
 
-/// What a finished change says on standard error.
+/// Prints the new revision on standard error.
 fn note_revision(session: &Session, result: &ResultObject) {
     match result.result_revision {
         Some(revision) => session.note(&format!("revision {revision}")),

@@ -34,7 +34,7 @@ pub(crate) const ASIDE: RequestPolicy = RequestPolicy { counts: false, ..REQUEST
 /// A request that takes back what the job has begun.
 pub(crate) const RESTORING: RequestPolicy = RequestPolicy { restores: true, ..ASIDE };
 
-/// How far a request came.
+/// The extent to which a request reached the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
     /// Certainly nothing was sent.
@@ -47,13 +47,10 @@ pub(crate) enum Delivery {
     InDoubt,
 }
 
-/// What became of a request.
 pub(crate) struct RequestResult {
-    /// How far it came.
     pub sent: Delivery,
     /// For messages.
     pub said: String,
-    /// What the command printed.
     pub output: String,
 }
 
@@ -94,7 +91,6 @@ pub(crate) struct DeviceHandle<'a> {
     pub run: &'a Run,
     /// As it was when the job began, so that every run asks for the same commands.
     pub registry: &'a Registry,
-    /// What the job is to do.
     pub call: &'a ActParams,
     /// The device.
     pub device: &'a Device,

@@ -51,7 +51,7 @@ impl SlurmNode {
     }
 }
 
-/// What Slurm says of the device.
+/// Slurm's status of the device.
 pub(crate) async fn slurm_state(
     machine: &DeviceHandle<'_>,
     max_age_s: u64,

@@ -24,8 +24,8 @@ const CAUTION: (usize, usize) = (10, 5);
 /// Failures that the job's message names, and warnings that the job passes on.
 const NAMED_MAX: usize = 5;
 
-/// How a part ended. This is recorded, because the history may have dropped the part's own record
-/// by the time that a new master asks.
+/// A child job's result. It is recorded, because the history may have dropped the child's record
+/// before a new master reads it.
 #[derive(Serialize, Deserialize)]
 struct ChildResult {
     outcome: Outcome,
@@ -105,7 +105,7 @@ pub(crate) async fn run(
 
 impl<'a> Fleet<'a> {
     async fn work(&mut self, names: &'a [String], at_once: usize) -> Result<(), JobError> {
-        // What an earlier master began comes first, so that those failures count at once.
+        // Children that an earlier master started come first, so that their failures count at once.
         let (begun, new): (Vec<_>, Vec<_>) = names.iter().partition(|name| self.was_begun(name));
         let mut live = FuturesUnordered::new();
         let mut new = new.into_iter();

@@ -42,7 +42,7 @@ pub(crate) fn check_named(machine: &DeviceHandle<'_>, seen: &DeviceReport) -> Re
     Ok(())
 }
 
-/// What a device has in common with a member's entry, or with the machine that the member reports.
+/// The address or machine id that shows the device to be a member.
 fn sign_of(
     device: &Device,
     seen: &DeviceReport,

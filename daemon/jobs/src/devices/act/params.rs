@@ -38,7 +38,7 @@ pub(crate) const FORCE: Param = Param::optional(
     "also beyond per_day, and while the BMC is at work; needs a reason; false",
 );
 
-/// What the declarations of acts share.
+/// The base of the declarations of actions.
 pub(crate) const DECLARATION: Declaration = Declaration {
     locks,
     precheck: |params| ActParams::read(params).map(drop),
@@ -49,7 +49,6 @@ pub(crate) const DECLARATION: Declaration = Declaration {
     ..Declaration::ACT
 };
 
-/// What is to be done to a device.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Verb {
     /// Bring the power into a state.

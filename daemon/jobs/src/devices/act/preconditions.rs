@@ -28,7 +28,7 @@ pub(crate) fn decline_if(why: Option<String>) -> Result<(), JobError> {
     why.map_or(Ok(()), |why| Err(JobError::Declined(why)))
 }
 
-/// Why a device is not restarted once more.
+/// The reason to refuse another restart, if the device had too many lately.
 pub(crate) fn too_often(state: &State, device: &Device, clock_us: u64) -> Option<String> {
     let acts = state.acts_on(&device.target.name).iter();
     let count = acts.filter(|act| act.counts_today(clock_us)).count();
@@ -139,7 +139,7 @@ pub(crate) async fn in_use(machine: &DeviceHandle<'_>) -> Result<Option<String>,
     Ok(of_jobs.or(counted(Check::Users)))
 }
 
-/// What the BMC says, if it is the right machine and no member in disguise.
+/// Polls the BMC, and checks that it manages the right machine and that this is no unmarked member.
 async fn identify(machine: &DeviceHandle<'_>) -> Result<System, JobError> {
     let mut seen = machine.poll(SurveyKind::Machine, &[Check::Bmc]).await?;
     members::check_named(machine, &seen)?;

@@ -13,7 +13,7 @@ use tiebeam_devices::rung::Rung;
 /// A rung whose request may have reached the machine.
 struct Attempt {
     rung: Rung,
-    /// What its records' and commands' keys begin with.
+    /// The prefix of its recorded values' and commands' keys.
     key: String,
     before: MachineStatus,
     step: DeviceRequest,

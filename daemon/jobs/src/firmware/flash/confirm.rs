@@ -58,7 +58,8 @@ fn should_be_on(operation: &Operation<'_>) -> bool {
     operation.was_down || operation.before.seen.has_power("on")
 }
 
-/// Why a look proves nothing yet. Only the boot id tells that a machine with a login has restarted.
+/// The reason why a poll does not confirm the update yet. With ssh, only a new boot id proves a
+/// restart.
 async fn doubt(
     operation: &Operation<'_>,
     seen: &FirmwareStatus,

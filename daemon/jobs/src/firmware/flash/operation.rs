@@ -27,7 +27,6 @@ const DENIAL_PAUSE_POLLS: u64 = 2;
 pub struct Operation<'a> {
     /// The device.
     pub machine: &'a DeviceHandle<'a>,
-    /// What is written.
     pub image: &'a Image,
     /// The first look.
     pub before: Preflight,
@@ -50,7 +49,7 @@ pub struct Operation<'a> {
     ends_s: u64,
 }
 
-/// What the BMC answered to a request.
+/// Parses the BMC's response to an update request.
 pub fn receipt(answer: &RequestResult) -> UpdateResponse {
     serde_json::from_str(&answer.output).unwrap_or_else(|_| UpdateResponse {
         said: answer.said.clone(),
@@ -113,7 +112,7 @@ impl<'a> Operation<'a> {
         .await
     }
 
-    /// What a look shows of the target.
+    /// The target's version in this poll.
     pub fn runs(&self, seen: &FirmwareStatus) -> Option<RunningVersion> {
         RunningVersion::of(
             self.image,

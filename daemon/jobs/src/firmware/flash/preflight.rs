@@ -19,7 +19,6 @@ use tiebeam_devices::rung::Rung;
 /// The machine before the update. This is recorded, so the fields are a format.
 #[derive(Serialize, Deserialize)]
 pub struct Preflight {
-    /// What the BMC said.
     pub seen: FirmwareStatus,
     /// The target.
     pub item: Item,

@@ -26,7 +26,7 @@ const RETRY_AFTER_MAX_S: u64 = 600;
 /// Statuses of a BMC that may take the same request later.
 const BUSY: [u16; 3] = [409, 429, 503];
 
-/// How a watch ended, and the tasks that the BMC had then. This is recorded.
+/// The outcome of a watch, with the BMC's tasks at that time. It is recorded.
 #[derive(Serialize, Deserialize)]
 struct Watched(WriteOutcome, Vec<Task>);
 
@@ -211,7 +211,8 @@ impl Sending {
         Ok((watched, next))
     }
 
-    /// What the serving member gave out for good; `None` if that member gives no word.
+    /// Closes the attempt, and returns how much of the file was served. `None` if the serving node
+    /// does not respond.
     async fn close(&self, operation: &Operation<'_>) -> Result<Option<TransferState>, JobError> {
         let Some(ImageOffer { node, .. }) = self.offer else {
             return Ok(Some(uploaded(self.receipt.status)));
