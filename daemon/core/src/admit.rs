@@ -369,7 +369,7 @@ fn lines(value: &Value, is_bad: fn(char) -> bool) -> Option<Value> {
     }
 }
 
-/// A map of texts. Who writes `PORT: 8080` means the text.
+/// A map of strings. `PORT: 8080` is taken as a string.
 fn text_members(param: &Param, members: &Map<String, Value>) -> Result<Value, RpcError> {
     let text = |(name, value): (&String, &Value)| match value {
         Value::String(text) if !text.contains('\0') => Ok((name.clone(), json!(text))),

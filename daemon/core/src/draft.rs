@@ -47,8 +47,8 @@ impl Draft {
         std::mem::replace(self, empty)
     }
 
-    /// The State it is made against. What is looked at here is not remembered: for job functions
-    /// that only read, and for what cannot change under a plan's feet.
+    /// The State on which the draft is based. Reads through it are not recorded, so it suits read
+    /// jobs and values that cannot change.
     pub fn state(&self) -> &Arc<State> {
         &self.base
     }

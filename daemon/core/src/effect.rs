@@ -60,7 +60,7 @@ pub enum EventBody {
         /// `open`, or how it ended.
         result: Arc<str>,
     },
-    /// A node joined, left or changed its seat, or told something of itself.
+    /// A node joined, left, changed its role, or reported its status.
     Node {
         /// The node.
         node: u32,

@@ -12,7 +12,7 @@ pub const SECTION: &str = "feeds";
 pub struct FeedCursorMoved {
     /// The feed's name.
     pub feed: String,
-    /// The number in the chain up to which nothing is owed.
+    /// The feed has delivered every record up to this number.
     pub cursor: u64,
 }
 

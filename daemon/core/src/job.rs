@@ -154,7 +154,7 @@ impl Job {
         }
     }
 
-    /// The record, to be changed. Whoever holds it keeps the one from before.
+    /// The record, for changing. Other holders keep the previous version.
     pub fn record_mut(&mut self) -> &mut JobRecord {
         Arc::make_mut(&mut self.record)
     }

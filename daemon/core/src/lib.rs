@@ -1,9 +1,9 @@
 //! Tiebeam's pure core: the replicated State and everything that decides.
 //!
 //! [`State`] is what all nodes have in common; [`State::apply`] changes it, one raft entry
-//! ([`proposal::Proposal`]) at a time, and answers with an [`effect::ApplyResult`] for the proposer and
-//! [`effect::Effect`]s for the shell. Here are also the configuration tree, locks and scheduler,
-//! rights, idempotency keys and snapshots.
+//! ([`proposal::Proposal`]) at a time, and answers with an [`effect::ApplyResult`] for the proposer
+//! and [`effect::Effect`]s for the shell. Here are also the configuration tree, locks and
+//! scheduler, rights, idempotency keys and snapshots.
 //!
 //! What is deliberately absent: clocks, randomness, files, threads, async, hash maps, the
 //! catalogue of jobs. Time, ids and random values arrive inside entries. `clippy.toml` beside

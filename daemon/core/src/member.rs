@@ -112,7 +112,7 @@ impl JoinToken {
 }
 
 impl MemberChange {
-    /// Raft id and seat that the change gives.
+    /// Raft id and role that the change gives.
     pub fn role(&self) -> (u64, MemberRole) {
         match self {
             MemberChange::Add { raft_id, .. } | MemberChange::Demote { raft_id, .. } => {
@@ -178,7 +178,7 @@ impl State {
         self.members.iter().filter(|(_, member)| member.voter).map(|(node, m)| (*node, m))
     }
 
-    /// Voters that became members before this one did: who was away meanwhile may know them.
+    /// The voters that joined before this one. A node that was offline since may still know them.
     pub fn elders(&self, raft_id: u64) -> impl Iterator<Item = u64> {
         let since = self.member_of(raft_id).map_or(0, |(_, member)| member.since);
         self.voters().filter(move |(_, voter)| voter.since < since).map(|(_, voter)| voter.raft_id)

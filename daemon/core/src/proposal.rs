@@ -434,7 +434,7 @@ pub struct Schedule {
     pub time: Time,
 }
 
-/// A wish to stop a job.
+/// A request to stop a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Cancel {
     /// The job's sequence number.

@@ -1,7 +1,7 @@
 //! The size limit of the configuration, and the reserve above it.
 //!
-//! Users have 4 MiB. What keeps machines and cluster safe must work in a full configuration, too,
-//! so holds, members and logins have a reserve above that.
+//! Users have 4 MiB. Holds, members and logins have a reserve above that, because they must work in
+//! a full configuration.
 
 use crate::level;
 use crate::path::Path;

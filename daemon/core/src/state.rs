@@ -36,7 +36,7 @@ pub struct Cluster {
     pub incarnation: u32,
 }
 
-/// A member's seat in the raft group.
+/// A member of the raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// Node id × 2^16 + incarnation.

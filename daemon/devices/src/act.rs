@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Exit status: certainly nothing was sent. After any other status a look decides.
+/// Exit status: certainly nothing was sent. After any other status a poll decides.
 pub const NOT_SENT: u8 = 3;
 /// Exit status: something was sent, and did not do all that it should.
 pub const INCOMPLETE: u8 = 4;

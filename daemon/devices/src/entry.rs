@@ -121,7 +121,7 @@ impl Protocol {
 pub struct Pins {
     /// SHA-256 of the BMC's public key, so a renewed certificate with the old key passes.
     pub bmc: Option<String>,
-    /// The system's path in Redfish: with the path a look is one request.
+    /// The system's path in Redfish: with the path a poll is one request.
     pub system: Option<String>,
     /// The cipher suite of IPMI.
     pub cipher: Option<u8>,
@@ -302,7 +302,7 @@ impl DeviceEntry {
         self.up_s.unwrap_or(900).into()
     }
 
-    /// Milliseconds between two looks that confirm a firmware update; the unit of its waits.
+    /// Milliseconds between two polls that confirm a firmware update; the unit of its waits.
     pub fn poll_interval_ms(&self) -> u64 {
         (self.look_s.unwrap_or(30.0) * 1000.0) as u64
     }

@@ -6,7 +6,8 @@
 //! and [`table`] draw the conclusions, and [`advice`] names what to do.
 //!
 //! An [`act`] is one request that changes something. The `ladder` chooses among such requests by
-//! a [`machine_status`] of the machine, and the [`restart_watch`] says whether the machine has restarted.
+//! a [`machine_status`] of the machine, and the [`restart_watch`] says whether the machine has
+//! restarted.
 //!
 //! This crate does no I/O. It is on the request path: it returns errors and never panics.
 

@@ -7,7 +7,7 @@ use crate::state::DeviceState;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The checks that make a sight.
+/// The checks from which a status is made.
 pub const CHECKS: [Check; 4] = [Check::State, Check::Power, Check::Ssh, Check::Boot];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ impl MachineStatus {
             Some(Err(failure)) => Err(failure.clone()),
             _ => Err(CheckFailureKind::Skipped.because(format!("the device has no {part}"))),
         };
-        // A look that ran out of time gives the last known state.
+        // A poll that ran out of time gives the last known state.
         let is_fresh = !matches!(finding.cells.get(&Check::State), Some(Err(_)));
         MachineStatus {
             state: finding.state.filter(|_| is_fresh),

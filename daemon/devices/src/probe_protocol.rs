@@ -188,7 +188,8 @@ pub struct System {
     /// Whether the BMC has told its tasks, so that no `updating` means no update.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_told_tasks: bool,
-    /// The maker's number of the model, in hex; only for [`SurveyKind::Firmware`], as are all below.
+    /// The maker's number of the model, in hex; only for [`SurveyKind::Firmware`], as are all
+    /// below.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system_id: Option<String>,
     /// Other names of maker and model, which descriptions of images use.

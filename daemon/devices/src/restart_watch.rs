@@ -4,7 +4,7 @@ use crate::entry::Device;
 use crate::machine_status::MachineStatus;
 use serde::{Deserialize, Serialize};
 
-/// Looks without an answer that count as down.
+/// Polls without an answer that count as down.
 const SILENT_POLLS: u32 = 3;
 /// Seconds that those looks must span: a switch or a busy machine drops a few packets.
 const SILENT_S: u64 = 10;
@@ -34,7 +34,7 @@ pub struct RestartWatch<'a> {
     pub may_be_off: bool,
     /// Seconds from the request until the machine was seen down.
     pub down_after_s: Option<u64>,
-    /// When the silence began, and its looks.
+    /// When the silence began, and its polls.
     silence: Option<(u64, u32)>,
 }
 
@@ -51,7 +51,7 @@ impl<'a> RestartWatch<'a> {
         }
     }
 
-    /// Takes a look from so many seconds after the request. `None` if another look is needed.
+    /// Takes a poll from so many seconds after the request. `None` if another look is needed.
     pub fn observe(&mut self, seen: &MachineStatus, after_s: u64) -> Option<RestartOutcome> {
         let is_same_boot = self.before.boot.as_ref().zip(seen.boot.as_ref()).map(|(a, b)| a == b);
         let is_silent = self.stays_silent(seen, after_s);
@@ -114,7 +114,7 @@ mod tests {
         MachineStatus { state, power, login: Ok(()), boot: next() }
     }
 
-    /// The verdict on looks 5 s apart; the first look is the one before the request.
+    /// The verdict on looks 5 s apart; the first poll is the one before the request.
     fn verdict(checks: &[&str], looks: &str) -> Option<RestartOutcome> {
         let fields = json!({"checks": checks, "down_s": 15, "up_s": 25});
         let device = read_fields::<DeviceEntry>(&fields).unwrap().into_device("n1").unwrap();

@@ -32,7 +32,7 @@ pub struct Agent<F = NoFaults> {
 }
 
 impl<F: Faults> Agent<F> {
-    /// One of the node `own` that tends nothing yet.
+    /// An agent for the node `own`, without commands.
     pub fn new(own: u32, faults: F) -> Agent<F> {
         Agent { faults, own, tracked: BTreeSet::new() }
     }
@@ -85,8 +85,8 @@ impl<F: Faults> Agent<F> {
         found
     }
 
-    /// A command is tended no more. One in doubt stays among the tended: what its journal cannot
-    /// tell now it will not tell later.
+    /// Stops tracking a command. One in doubt stays tracked, because its journal will not say more
+    /// later.
     pub fn left(&mut self, tracker: &CommandTracker<F>) {
         if tracker.command.is_some() {
             self.tracked.remove(&tracker.name);
@@ -115,7 +115,8 @@ enum Stage {
 pub enum AgentAction {
     /// Look where it is: [`ActionResult::Where`], or [`ActionResult::Failed`].
     Ask,
-    /// Start it, journal first: [`ActionResult::Started`], [`ActionResult::Unrun`] or [`ActionResult::Sealed`].
+    /// Start it, journal first: [`ActionResult::Started`], [`ActionResult::Unrun`] or
+    /// [`ActionResult::Sealed`].
     Start,
     /// Wait for its end: [`ActionResult::Ended`], or [`ActionResult::Failed`].
     Wait,

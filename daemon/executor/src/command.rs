@@ -151,7 +151,7 @@ pub fn intended(
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.leads => {
             IntentOutcome::AskIn(INTEND_AGAIN_US)
         }
-        // Nobody's outcome: whoever leads runs the function again.
+        // This is not the job's outcome, because the next master runs the function again.
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => IntentOutcome::Refused(
             CommandRefusal::Indeterminate("this node is not the master".to_owned()),
         ),

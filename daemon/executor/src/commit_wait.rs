@@ -55,7 +55,7 @@ pub struct CommitWait {
 }
 
 impl CommitWait {
-    /// Begins to wait for the change at `index`, applied here, on the node with this office.
+    /// Begins to wait for the change at `index`, applied here, on the node with this leadership.
     pub fn begin(state: &State, leadership: Leadership, index: u64, now_us: u64) -> CommitWait {
         let until_us = now_us.saturating_add(wait_us(state));
         CommitWait { index, term: leadership.term, until_us }

@@ -87,8 +87,8 @@ pub struct JournalSummary<P> {
 }
 
 impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
-    /// Reads a journal's bytes: the story and the length of the part that ends in whole lines.
-    /// A last line without its line feed was torn by a crash and counts as never written.
+    /// Reads a journal's bytes: the summary and the length of the part that ends in whole lines. A
+    /// last line without its line feed was torn by a crash and counts as never written.
     pub fn parse(bytes: &[u8]) -> (JournalSummary<P>, u64) {
         let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let mut summary = JournalSummary::default();

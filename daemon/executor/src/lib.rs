@@ -23,7 +23,7 @@ pub mod submit;
 
 use tiebeam_core::State;
 
-/// A node's office, as raft last said.
+/// A node's leadership, as raft last reported it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// Whether it leads.

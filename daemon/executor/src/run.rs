@@ -1,8 +1,8 @@
 //! The state machine that drives one job function on the master, from its start through
 //! cancellation to its result in the log.
 //!
-//! Its driver runs the function; all that it has to know is in [`JobDriver`]. What fails because the
-//! master moved is nobody's outcome: whoever leads runs the function again.
+//! Its driver runs the function; all that it has to know is in [`JobDriver`]. A failure caused by a
+//! failover is not the job's outcome, because the next master runs the function again.
 
 use crate::Leadership;
 use crate::agent::REPORT_AGAIN_US;
@@ -160,8 +160,8 @@ impl<F: Faults> JobDriver<F> {
         self.stop.is_some()
     }
 
-    /// When [`JobDriver::is_stopping`] is to be asked at the latest; once it said yes, when the function
-    /// is not waited for any more. On the monotonic clock, in microseconds.
+    /// When [`JobDriver::is_stopping`] is to be asked at the latest; once it said yes, when the
+    /// function is not waited for any more. On the monotonic clock, in microseconds.
     pub fn patience_us(&self) -> u64 {
         match &self.stop {
             Some((_, since_us)) => since_us.saturating_add(self.grace_us).min(self.last_us),

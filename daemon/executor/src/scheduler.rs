@@ -25,7 +25,7 @@ const COMMITTED_MAX: usize = 4_096;
 pub struct SchedulerInput<'a> {
     /// This node's id.
     pub own: u32,
-    /// Its office.
+    /// This node's leadership.
     pub leadership: Leadership,
     /// The newest State that it shows.
     pub state: &'a State,
@@ -73,12 +73,13 @@ impl SchedulerAction {
     }
 }
 
-/// When a conductor looks again.
+/// When a scheduler looks again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextWakeup {
     /// After so many microseconds and not before: stamps of many jobs share an entry.
     For(u64),
-    /// When something is due or the office changed, and after so many microseconds at the latest.
+    /// When something is due or the leadership changed, and after so many microseconds at the
+    /// latest.
     OnNotify(u64),
 }
 
@@ -90,7 +91,7 @@ pub struct SchedulerOutput {
     pub rest: NextWakeup,
 }
 
-/// A master's conductor; on other nodes it rests.
+/// A master's scheduler; on other nodes it rests.
 #[derive(Clone, Debug, Default)]
 pub struct Scheduler<F = NoFaults> {
     faults: F,

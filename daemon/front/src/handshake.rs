@@ -1,7 +1,7 @@
 //! Turns an accepted TCP stream into a TLS connection, for a client or for a peer.
 //!
 //! Runs in the connection's own task under [`HANDSHAKE`], with its turn among the handshakes. A
-//! client that speaks plain HTTP gets one line that says so; a peer is handed to the peers' door
+//! client that speaks plain HTTP gets one line that says so; a peer is handed to the peer acceptor
 //! before it has taken a turn, and before any cryptography. `listen` calls it.
 
 use super::Shared;
@@ -77,14 +77,14 @@ pub struct TlsConnection {
 pub enum HandshakeOutcome {
     /// A client.
     Client(Box<TlsConnection>),
-    /// A peer; the door has it.
+    /// A peer, which the peer acceptor has taken.
     Peer,
 }
 
 /// Takes connections of other members (ALPN [`ALPN_PEER`]). The daemon's peer channel is one.
 pub trait PeerAcceptor: Send + Sync + 'static {
-    /// Takes the connection over and returns at once. Everything is up to the door from here on:
-    /// certificates, limits, its end.
+    /// Takes the connection over and returns at once. Everything is up to the acceptor from here
+    /// on: certificates, limits, its end.
     fn enter(&self, hello: StartHandshake<TcpStream>, address: SocketAddr);
 }
 
@@ -112,7 +112,7 @@ pub async fn handshake(
         }
         let hello = LazyConfigAcceptor::new(Acceptor::default(), stream);
         let hello = hello.await.map_err(HandshakeError::Tls)?;
-        // Without a door the client configuration does not offer it: the peer gets the alert
+        // Without an acceptor the client configuration does not offer it: the peer gets the alert
         // `no_application_protocol` and knows that this node does not take peers here.
         match shared.peers.get() {
             Some(acceptor) if offers(&hello, ALPN_PEER) => {

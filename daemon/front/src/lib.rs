@@ -1,12 +1,12 @@
 //! The daemon's front: connections, TLS, HTTP and the protocols on it, up to the call of a method.
 //!
-//! One request, file by file: `listen` or `unix` accepts and `admission` finds it a place;
-//! `handshake` does TLS by `tls`; `connection` runs hyper with the timers of `activity`; `http`
-//! checks `origin`, `login` and `body` in a fixed order; `message` picks the protocol, one
-//! of `jsonrpc`, `xmlrpc` and `rest`; beside them are `ws`, the `facade` and the `probes`.
-//! `dispatch` and `table` bring the call to [`service::Service`]; `facts` says what its record keeps;
-//! `answer` makes the response. `drain` ends all of it. Connections of other members go to the
-//! peers' door, after the ClientHello and before anything else.
+//! One request, file by file: `listen` or `unix` accepts and `connection_limits` admits it;
+//! `handshake` does TLS by `tls`; `connection` runs hyper with the timers of `idle`; `http` checks
+//! `origin`, `login` and `body` in a fixed order; `message` picks the protocol, one of `jsonrpc`,
+//! `xmlrpc` and `rest`; beside them are `ws`, `api_v1` and `health`. `dispatch` and `method_table`
+//! bring the call to [`service::Service`]; `request_facts` says what its record keeps; `response`
+//! makes the response. `drain` ends all of it. Connections of other members go to the peer
+//! acceptor, after the ClientHello and before anything else.
 //!
 //! The front knows nothing of State, jobs or passwords, reads no file but its socket, and never
 //! panics on a request.

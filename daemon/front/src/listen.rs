@@ -1,7 +1,7 @@
 //! Accept loops: TLS for everybody, and plain loopback for metrics.
 //!
-//! A loop accepts, asks `admission` for a place, and hands the stream to a task of its own; it
-//! never waits for a client. It ends by its close signal and drops its listener with that.
+//! A loop accepts, asks `connection_limits` for a permit, and hands the stream to a task of its
+//! own; it never waits for a client. It ends by its close signal and drops its listener with that.
 
 use super::Shared;
 use super::connection::{Connection, Peer, Role, Version, serve};

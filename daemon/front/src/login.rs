@@ -2,8 +2,8 @@
 //! socket's peer.
 //!
 //! Nothing is verified here; [`super::service::Service::login`] does that. A header that is not
-//! understood is a claim that cannot be true, not the absence of one. Who is refused is told how to
-//! log in by [`challenge`].
+//! understood is a claim that cannot be true, not the absence of one. [`challenge`] tells a refused
+//! client how to log in.
 
 use super::connection::Peer;
 use super::origin;

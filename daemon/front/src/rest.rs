@@ -79,7 +79,7 @@ fn form_1(value: Value) -> Result<(String, Params), RpcError> {
     Ok((method, Params::Positional(list)))
 }
 
-/// A key beside the three: what would be left out must not look as if it had been heard.
+/// Refuses an unknown key, so that it is not silently ignored.
 fn stray(key: &str) -> RpcError {
     let shown: String = key.chars().filter(|c| !c.is_control()).take(64).collect();
     let message = format!("there is no key {shown:?} beside `method`, `job` and `params`");

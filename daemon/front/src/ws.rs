@@ -4,7 +4,7 @@
 //! session has three tasks: one reads messages, one writes them, and the one between runs the
 //! calls, a bounded number at a time. The frames are soketto's; the rules are `jsonrpc`'s, so a
 //! call means the same here as over HTTP. What jsonrpsee's own server would do otherwise is in
-//! `table`. Called by `http`.
+//! `method_table`. Called by `http`.
 
 use super::connection::Connection;
 use super::dispatch::{self, Context};

@@ -32,7 +32,7 @@ const BEGIN_BITS: u32 = 18;
 
 /// Replaces secrets in a stream, also where one arrives in pieces.
 pub(crate) struct Redactor {
-    /// Sorted: what begins alike stands together.
+    /// Sorted, so that secrets with a common prefix are adjacent.
     secrets: Vec<Zeroizing<Vec<u8>>>,
     /// For each of them the longest other one that it begins with.
     shorter: Vec<Option<usize>>,
@@ -230,8 +230,8 @@ impl Capture {
         self.remember(beyond);
     }
 
-    /// Keeps the end of what lies beyond the limit. Whoever wants less kept than a record shows
-    /// wants nothing else kept.
+    /// Keeps the end of what lies beyond the limit. With a limit below a record's excerpt, no tail
+    /// is kept.
     fn remember(&mut self, bytes: &[u8]) {
         if self.wanted < 2 * EXCERPT_BYTES as u64 {
             return;

@@ -1,8 +1,8 @@
 //! A command, its result, and the request in which the daemon passes it to the shim.
 //!
 //! A command has a shape for each who handles it, and none sees more than it needs: the agent gives
-//! a [`CommandStart`] with its [`CommandSpec`], the shim gets an `ShimRequest`, and its child, which
-//! becomes the program, only the `Launch` in it.
+//! a [`CommandStart`] with its [`CommandSpec`], the shim gets an `ShimRequest`, and its child,
+//! which becomes the program, only the `Launch` in it.
 //!
 //! Owns the frame that goes through the shim's standard input. The frame is the only way in which
 //! arguments, environment and secrets travel: never a command line, an environment or a file.

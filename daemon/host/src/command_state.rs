@@ -27,7 +27,7 @@ pub(super) fn state(inner: &Inner, place: &CommandDir) -> Result<CommandState, H
     if let Some(state) = settled(inner, place, &summary)? {
         return Ok(state);
     }
-    // The shim is gone. What it wrote before it went is there now: look again, under the lock.
+    // The shim is gone, so its last writes are visible. Read the journal again under the lock.
     let mut journal = Journal::lock(place)?;
     if let Some(state) = settled(inner, place, &journal.summary)? {
         return Ok(state);
@@ -83,8 +83,7 @@ fn bury(summary: &JournalSummary) -> String {
     format!("shim process {} ended without a result; {program}; {rest}", shim.pid)
 }
 
-/// The end of a command of which nobody knows how it ended: what is known, and what it printed
-/// as long as somebody listened.
+/// The result of a command whose end is unknown: the evidence, and the output that was captured.
 pub(super) fn doubt(place: &CommandDir, evidence: String) -> Result<CommandEnd, HostError> {
     let (path, summary) = (place.output(), place.read()?);
     let bytes = fs::metadata(&path).map_or(0, |found| found.len());

@@ -125,7 +125,7 @@ impl HostError {
         move |source| HostError::File { operation, path, source }
     }
 
-    /// The error with its sources on one line, for evidence and for the shim's last words.
+    /// The error with its sources on one line, for evidence and for the shim's last message.
     pub fn chain(&self) -> String {
         report::chain(self)
     }

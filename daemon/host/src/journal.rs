@@ -89,7 +89,7 @@ impl CommandDir {
         self.folder.join("shim")
     }
 
-    /// Reads the story without the lock. What it says may be overtaken at once; only a decision
+    /// Reads the summary without the lock. What it says may be overtaken at once; only a decision
     /// under [`Journal::lock`] counts.
     pub fn read(&self) -> Result<JournalSummary, HostError> {
         let path = self.journal();

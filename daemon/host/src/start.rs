@@ -23,7 +23,7 @@ use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::journal::{FailedStart, StartDecision};
 use tiebeamd_store::crash_point::crash_point;
 
-/// Bytes of a shim's last words.
+/// The size limit of a shim's last message.
 const WORDS_BYTES_MAX: u64 = 4096;
 
 /// Starts a command, if nothing of it has begun.

@@ -36,7 +36,7 @@ pub enum JobError {
     /// The rules refuse the change.
     #[error("{0}")]
     Declined(String),
-    /// A part of it was done and a part not: what is known of each part is the job's output.
+    /// Some child jobs succeeded and some did not. The output has the result of each.
     #[error("{text}")]
     Partly {
         /// The outcome of the worst child job.

@@ -339,8 +339,8 @@ pub trait Cluster: Send + Sync {
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
     /// The error of the master's last attempt to return a `held` device, or to deliver a `feed`.
     fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String>;
-    /// Whether a member has applied nearly everything that this node has: what makes a voter of it
-    /// costs the others nothing.
+    /// Whether a member has applied nearly everything, so that its promotion will not slow the
+    /// others.
     fn caught_up(&self, node: u32) -> bool;
     /// Hands leadership to the first of these members that takes it, or, if none is named, to the
     /// voter that is furthest. The error says why nobody took it; without one this node leads no

@@ -97,7 +97,7 @@ impl DeviceChecker<'_> {
 
     async fn cell(&self, check: &Check) -> Cell {
         let ProbeTarget { address, bmc, ssh, .. } = self.target;
-        // Boxes keep the thousands of looks that wait for their turn small.
+        // Boxes keep the thousands of polls that wait for their turn small.
         let look = match (check, bmc) {
             (Check::Echo, _) => {
                 self.shared(&CELLS, json!(check), ping::ping(&address.host)).boxed()

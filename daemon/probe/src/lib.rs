@@ -1,12 +1,12 @@
 //! The probe: `tiebeamd device`, the process in which a member talks to devices.
 //!
 //! Answers of foreign firmware and hundreds of child processes stay away from raft this way. For
-//! surveys a member keeps one probe (`serve`), so all callers share its `limits` and its `memo`.
+//! surveys a member keeps one probe (`serve`), so all callers share its `limits` and its `cache`.
 //! For an `act` the exec shim starts a probe of its own. Secrets arrive on standard input only.
 //!
-//! `survey` divides a request among the devices, and `look` gets the cells of one device from
-//! `echo`, `net`, `ssh`, `bmc` and `program`. `slurm` asks the scheduler. A `cycle` goes by `bmc`
-//! or `snmp`, and nothing is sent after the [`deadline`].
+//! `survey` divides a request among the devices, and `checks` gets the cells of one device from
+//! `ping`, `net`, `ssh`, `bmc` and `program`. `slurm` asks the scheduler. A `power_cycle` goes by
+//! `bmc` or `snmp`, and nothing is sent after the [`deadline`].
 //!
 //! This crate is on the request path: whatever a device answers costs one cell, never a panic.
 
@@ -49,7 +49,7 @@ pub const LOAD: &str = "load";
 /// The variables that a probe and the programs that it calls get from the daemon.
 pub const INHERITED: [&str; 5] = ["HOME", "PATH", "SLURM_CONF", "SSH_AUTH_SOCK", "SSL_CERT_FILE"];
 
-/// Threads that look names up: a resolver that hangs must not use up the machine.
+/// Threads that poll names up: a resolver that hangs must not use up the machine.
 const LOOK_UPS_MAX: usize = 128;
 
 /// The whole program. The working directory is the probe's own, for the files that ssh needs.

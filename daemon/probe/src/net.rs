@@ -50,7 +50,7 @@ pub async fn connect(address: SocketAddr) -> Result<TcpStream, CheckFailure> {
     Ok(stream)
 }
 
-/// The cell of a look that did not leave this member.
+/// The cell of a poll that did not leave this member.
 pub fn unreachable(error: &io::Error) -> CheckFailure {
     CheckFailureKind::Failed.because(format!("this member cannot send there (see `via`): {error}"))
 }

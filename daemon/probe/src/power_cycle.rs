@@ -86,7 +86,7 @@ impl PowerSwitch<'_> {
         Ok(())
     }
 
-    /// Whether the power is so, at all feeds in one look.
+    /// Whether the power is so, at all feeds in one poll.
     async fn reads(&self, power: Power) -> Result<bool, CheckFailure> {
         let Act { target, logins, .. } = self.act;
         if self.feeds.is_empty() {

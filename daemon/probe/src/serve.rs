@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 /// A thousand handshakes and logins must not slow the daemon's other calls down.
 const NICENESS: i32 = 10;
-/// Time for the looks under way when the daemon has gone: they have sessions to delete.
+/// Time for the polls under way when the daemon has gone: they have sessions to delete.
 const LAST_LOOKS: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Answers requests until the daemon closes the input.

@@ -1,6 +1,6 @@
 //! Tiebeam's replicated log: tikv's `raft` under `step(input) -> outputs`, the log on disk, the
-//! snapshots, and the seams to the outside. **Pure**: no thread, no runtime, no file, no clock, no
-//! random source of its own; `clippy.toml` forbids them. The state is opaque: payloads and
+//! snapshots, and the traits for the outside. **Pure**: no thread, no runtime, no file, no clock,
+//! no random source of its own; `clippy.toml` forbids them. The state is opaque: payloads and
 //! snapshot bodies are bytes.
 //!
 //! # The parts
@@ -71,7 +71,7 @@
 //! 5. A snapshot is durable before `SnapshotTaken`, and the log's prefix is dropped after that, up
 //!    to what [`compaction::Compaction`] says and [`snapshot::oldest_kept`] at most.
 //! 6. Hand proposals in while [`Node::accepts_proposals`]; what comes meanwhile is the next round.
-//! 7. Members that [`Node::untold`] names are sent [`Input::TellCommit`] soon: else they learn of a
+//! 7. Members that [`Node::untold`] names are sent [`Input::SendCommit`] soon: else they learn of a
 //!    commit with the next entries or heartbeat.
 //! 8. A panic out of a node or a log ends the process: its memory may contradict its log.
 

@@ -1,10 +1,10 @@
 //! Drives one node on one thread, without a network or a real disk, for tests.
 //!
 //! Shows how the parts belong together and lets the simulation of one node, and tests, run them:
-//! [`TestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state behind [`Apply`]. What the
-//! daemon spreads over three threads happens here one after the other, in the same order and with
-//! the same crash points. It drives a cluster of one voter; a cluster's simulation has a network
-//! and drives nodes itself.
+//! [`TestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state behind [`Apply`]. What
+//! the daemon spreads over three threads happens here one after the other, in the same order and
+//! with the same crash points. It drives a cluster of one voter; a cluster's simulation has a
+//! network and drives nodes itself.
 
 use crate::entry::{Entry, EntryKind, LogPosition, WriteBatch};
 use crate::env::mem::{MemDisk, SeededRng};

@@ -50,7 +50,7 @@ pub async fn watch(engine: Arc<Engine>) {
         let is_new = leadership.is_about_to_lead();
         tokio::select! {
             () = tokio::time::sleep(if is_new { POLL_SOON } else { POLL_INTERVAL }) => {}
-            // An office may be short.
+            // A leadership may end before the next poll.
             _ = role.changed() => {}
             () = engine.stop.cancelled() => return,
         }

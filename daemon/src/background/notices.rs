@@ -1,8 +1,8 @@
 //! Reports this node's status to the cluster: a suspect wall clock, and hand edits of the published
 //! file.
 //!
-//! The log, `/health` and the metrics of the node itself say the same without any master; here is
-//! only the way to the others. Who calls it has found out; nothing is looked for here.
+//! The node's own log, `/health` and metrics show the same without a master. This module only sends
+//! the notices, and its callers detect them.
 
 use crate::engine::Engine;
 use crate::engine::propose::propose_via_master;

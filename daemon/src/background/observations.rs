@@ -1,7 +1,7 @@
 //! Sends this node's observations to the master, until its own State has them.
 //!
-//! What waits is in the file `notices` ([`crate::local::observation_spool`]), so a node that stops without a
-//! master tells it after its next start.
+//! What waits is in the file `notices` ([`crate::local::observation_spool`]), so a node that stops
+//! without a master tells it after its next start.
 
 use crate::engine::Engine;
 use crate::engine::propose::propose_via_master;

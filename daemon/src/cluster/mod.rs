@@ -1,11 +1,10 @@
 //! This node's view of the cluster: the members, their reports, and the nodes that a commit waits
 //! for.
 //!
-//! `peer` is the channel between members, `ask` a question over it. `report` is what a member tells
-//! its master; `commits` lets calls wait until the awaited members have applied their change;
-//! `voters` says who may lead. `passed` holds the calls that members passed on, `given` the
-//! snapshot files that they fetch, `orders` the snapshot that this node is to fetch, `clock` what
-//! is known of the members' clocks. Nothing here decides what a change means: that is core's.
+//! `peer` is the channel between members, and `rpc` sends requests over it. `report` is a member's
+//! progress, for which `commit_waiters` wait. `voters` decides who may lead. `forwarded_calls`
+//! holds the calls from followers. `snapshot_source` serves snapshots, and `snapshot_offer` is the
+//! one to fetch. `clock_skew` compares wall clocks.
 
 pub mod clock_skew;
 mod commit_waiters;

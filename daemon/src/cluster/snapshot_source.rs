@@ -45,8 +45,8 @@ impl OpenSnapshots {
     }
 }
 
-/// Whether the snapshot at `index` is there and is not what was written, or the disk does not give
-/// it. Who fetches it would find that out on the way, and begin anew, again and again.
+/// Whether the snapshot at `index` exists but is corrupt or unreadable. A peer that fetched it
+/// would otherwise fail and retry for ever.
 pub fn is_damaged(data: &Path, index: u64) -> bool {
     let read = snapshot::read(&mut DataDisk::new(data), &snapshot_path(SNAPSHOT_FOLDER, index));
     read.is_err_and(|error| error.finding().is_some())

@@ -36,7 +36,7 @@ impl StopNotice {
     }
 }
 
-/// The last words of members, by raft id.
+/// The members' stop notices, by raft id.
 #[derive(Default)]
 pub struct StopNotices(Mutex<BTreeMap<u64, (Instant, StopNotice)>>);
 

@@ -5,7 +5,7 @@
 use super::{Cluster, MemberReport};
 use tiebeam_core::State;
 
-/// A learner is seated when it lacks no more entries than this.
+/// A learner is promoted when it lacks no more entries than this.
 const CAUGHT_UP: u64 = 1_000;
 
 /// The section that says how nodes are reached and wanted.

@@ -1,5 +1,5 @@
-//! The table of locks in flight ([`tiebeam_executor::submit::Flight`]), shared by the calls of this
-//! node; a call's locks are given back however it ends.
+//! The table of locks in flight ([`tiebeam_executor::submit::InflightLocks`]), shared by the calls
+//! of this node; a call's locks are given back however it ends.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::State;

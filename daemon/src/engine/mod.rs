@@ -2,8 +2,8 @@
 //!
 //! One value of this type lives as long as the daemon serves. It holds the parts together and
 //! decides nothing itself. Beside it are the small tables that several of its users share: locks in
-//! `flight`, calls that are `waiting`, `subscriptions`, results that are `volatile`, the
-//! `published` revision; and how they ask it for `records` and `logins`, or tell the cluster
+//! `inflight_locks`, calls that are `wait_limits`, `subscriptions`, results that are `volatile`,
+//! the `published` revision; and how they ask it for `records` and `logins`, or tell the cluster
 //! something (`propose`).
 
 pub mod accounts;

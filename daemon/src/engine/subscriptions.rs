@@ -1,6 +1,6 @@
 //! Event subscriptions for clients that poll, each with its filter and cursor.
 //!
-//! The events themselves are on the board; `methods/events.rs` brings both together.
+//! The events themselves are in `AppliedState`; `methods/events.rs` brings both together.
 
 use crate::state::progress::ProgressUpdate;
 use serde_json::Value;

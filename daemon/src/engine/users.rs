@@ -12,7 +12,7 @@ use tiebeam_core::level;
 use tiebeam_core::path::path;
 use tiebeamd_front::service::ClientCertificate;
 
-/// The users of the State on a board.
+/// The users of the applied State.
 pub struct StateUsers {
     applied: Arc<AppliedState>,
     cluster: Arc<Cluster>,
@@ -20,7 +20,7 @@ pub struct StateUsers {
 }
 
 impl StateUsers {
-    /// The users on this board, of the cluster with this id.
+    /// The users of this applied State, of the cluster with this id.
     pub fn new(
         applied: Arc<AppliedState>,
         cluster: Arc<Cluster>,

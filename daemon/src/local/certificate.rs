@@ -1,9 +1,9 @@
 //! Parses a certificate: its names, validity, key hash, and its holder in this cluster.
 //!
-//! This module owns reading and checking. It issues nothing (that is [`crate::local::ca`]), opens no
-//! file and reads no clock: the time is an argument. The listener asks it who a verified peer is,
-//! `cert_info` shows its summary, `cert_update` asks it before switching. It works on input from
-//! outside, so it reports and never panics.
+//! This module owns reading and checking. It issues nothing (that is [`crate::local::ca`]), opens
+//! no file and reads no clock: the time is an argument. The listener asks it who a verified peer
+//! is, `cert_info` shows its summary, `cert_update` asks it before switching. It works on input
+//! from outside, so it reports and never panics.
 
 use crate::local::keys::cluster::sha256_text;
 use crate::local::secret::Secret;

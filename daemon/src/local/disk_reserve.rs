@@ -1,10 +1,10 @@
 //! `<data>/reserve`: a file that reserves disk space, so that a node with a full disk can still
 //! finish its jobs.
 //!
-//! This module makes the file and removes it; [`crate::local::disk_space`] says when. The room is asked
-//! of the file system, not written, so it costs no time and no wear; a copy of the file may have
-//! holes, and then holds nothing and is made again. Where the file system has no such promise there
-//! is no reserve. Nothing is ever read from it.
+//! This module makes the file and removes it; [`crate::local::disk_space`] says when. The room is
+//! asked of the file system, not written, so it costs no time and no wear; a copy of the file may
+//! have holes, and then holds nothing and is made again. Where the file system has no such promise
+//! there is no reserve. Nothing is ever read from it.
 
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, OpenOptions};

@@ -26,7 +26,7 @@ const NAME: &str = "notices";
 /// Rows that wait: some megabytes. Later facts about access are counted; events have as much room
 /// again.
 const ROWS_MAX: usize = 10_000;
-/// Rows that are told at once: what one entry of the log holds easily.
+/// The rows of one proposal. They fit easily into one log entry.
 const BATCH_MAX: usize = 1_000;
 /// The file is written anew when it has so many bytes and nothing waits.
 const BYTES_MAX: usize = 256 << 10;

@@ -26,14 +26,14 @@ const POLL_AGAIN: Duration = Duration::from_millis(20);
 /// The interval for deleting old journals.
 const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 
-/// The agent, shared with the tasks that tend commands.
+/// The agent, shared with the tasks that track commands.
 type Shared = Arc<Mutex<Agent>>;
 
 fn lock(agent: &Shared) -> MutexGuard<'_, Agent> {
     agent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Tends this node's commands until the node stops.
+/// Runs this node's commands until the node stops.
 pub async fn run(engine: Arc<Engine>) {
     let agent = Arc::new(Mutex::new(Agent::new(engine.identity.node_id, NoFaults)));
     let mut due = engine.applied.follow_running();
@@ -71,7 +71,7 @@ async fn track_command(engine: Arc<Engine>, agent: Shared, mut tracker: CommandT
     }
     lock(&agent).left(&tracker);
     if engine.applied.state().doubts.contains_key(&tracker.name().0) {
-        // The doubt came while the command was tended: it is to be looked at, too.
+        // The command came into doubt while it was tracked, so it needs another check.
         engine.applied.notify_due();
     }
 }

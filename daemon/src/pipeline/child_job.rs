@@ -39,7 +39,7 @@ pub async fn run(
     let child = known.ok_or_else(|| JobError::failed("the part has no id"))?;
     let mut end = engine.applied.job_end(child);
     tokio::select! {
-        // The board outlives who waits on it.
+        // The sender outlives its waiters.
         _ = &mut end => {}
         () = asked_to_stop(engine, sequence) => if !goes_on {
             tokio::select! {

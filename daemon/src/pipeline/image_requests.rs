@@ -16,7 +16,7 @@ use tiebeam_proto::report;
 use tiebeamd_store::images::TransferMark;
 use tokio::io::AsyncWriteExt;
 
-/// Has a member do an errand.
+/// Sends a request to a member's image store.
 ///
 /// # Errors
 /// Says why the member could not, or gave no word.
@@ -41,7 +41,7 @@ pub async fn run(engine: &Engine, node: u32, image_request: ImageRequest) -> Res
         .map_err(|error| error.to_string())?
 }
 
-/// Does an errand on this member.
+/// Handles a request to this member's image store.
 ///
 /// # Errors
 /// Says why not.

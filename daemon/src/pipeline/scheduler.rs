@@ -25,7 +25,7 @@ use tokio::sync::watch;
 /// After its commands are given up, a function has this long to return their known results.
 const LAST_WORD: Duration = Duration::from_millis(250);
 
-/// The conductor, shared with the tasks that run jobs.
+/// The scheduler, shared with the tasks that run jobs.
 type Shared = Arc<Mutex<Scheduler>>;
 
 fn lock(scheduler: &Shared) -> MutexGuard<'_, Scheduler> {
@@ -75,7 +75,7 @@ fn step(engine: &Engine, scheduler: &Shared) -> SchedulerOutput {
     lock(scheduler).step(sight, &engine.cluster.member_view(leadership.term))
 }
 
-/// Proposes an act. What the log says to it stands in State.
+/// Proposes an action of the scheduler. Its result shows in State.
 async fn propose_act(engine: &Engine, act: &SchedulerAction) {
     if let Some(body) = act.body(engine.proposer.wall()) {
         let _ = engine.proposer.propose(body).await;

@@ -103,7 +103,7 @@ pub async fn start_child(
     start_admitted(engine, admit(engine, &asker, job, kwargs)?).await
 }
 
-/// Starts a job that the master owes. Its user is root, whom nobody can delete.
+/// Starts a controller's job. Its user is root, whom nobody can delete.
 ///
 /// # Errors
 /// As for a call.
@@ -145,7 +145,7 @@ async fn start_admitted(engine: &Arc<Engine>, admitted: Admitted) -> Result<Star
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
 }
 
-/// Runs a volatile read: no record. Who answers keeps the result for those who ask for it by its id
+/// Runs a volatile read: no record. This node stores the result under its id
 /// ([`crate::engine::volatile`]).
 ///
 /// # Errors
@@ -164,8 +164,8 @@ pub async fn volatile(
     }
     let state = engine.confirmed_state().await.map_err(|error| error.to_rpc(true))?;
     if !engine.role.borrow().leadership().is_master(&state) {
-        // Another master may have made changes that are in here and that it does not show yet: who
-        // has seen them here must not miss them there.
+        // This State may have a newer master's changes, which that master does not show yet. A
+        // client must not see them here and then miss them there.
         return Err(ProposeError::NotMaster.to_rpc(true));
     }
     let submit::Admitted { user, params, nonce, .. } = admitted.call;

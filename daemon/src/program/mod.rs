@@ -1,9 +1,9 @@
 //! One entry for each way to call `tiebeamd`: `run`, `dev`, `init`, `join`, `check`, `backup`,
 //! `restore` and `recover`.
 //!
-//! `assembly` puts a running node together, `damaged` is what a node with damaged files serves,
-//! `kept` reads the State of a stopped node, `offline` has the words of the commands that need no
-//! daemon.
+//! `startup` puts a running node together, `damaged` is what a node with damaged files serves,
+//! `offline_state` reads the State of a stopped node, `offline` has the words of the commands that
+//! need no daemon.
 
 pub mod backup;
 pub mod check;

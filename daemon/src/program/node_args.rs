@@ -1,6 +1,6 @@
 //! The arguments that `init`, `join` and `restore` share.
 //!
-//! Arguments only: what is made of them, and what of it is refused, is theirs.
+//! This module only declares the arguments. Each command validates and uses them.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

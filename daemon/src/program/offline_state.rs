@@ -195,7 +195,8 @@ impl OfflineState {
     /// State at exactly this index, which must be known to be committed.
     ///
     /// # Errors
-    /// [`OfflineStateError::NotCommitted`], [`OfflineStateError::TooOld`], or what is wrong with the folder.
+    /// [`OfflineStateError::NotCommitted`], [`OfflineStateError::TooOld`], or what is wrong with
+    /// the folder.
     pub fn committed_at(&self, index: u64, own: u64) -> Result<Replayed, OfflineStateError> {
         if index <= self.known_committed() {
             return self.at(index);

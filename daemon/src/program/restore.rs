@@ -332,8 +332,8 @@ fn incarnation_of(
     })
 }
 
-/// Appends the records behind the segments and those of the new incarnation, then checks all of
-/// it across the seam.
+/// Appends the records behind the segments and those of the new incarnation, then checks all of it
+/// across the boundary.
 fn write_history(
     data: &Path,
     from: Head,

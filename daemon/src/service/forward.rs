@@ -190,7 +190,7 @@ pub async fn call_master(
 /// The response for a call that was lost with the master, and is not repeated.
 fn lost(method: &str, repeat: bool) -> Result<Value, RpcError> {
     if method == "job_wait" {
-        // As when a node drains: who waits for a job asks again.
+        // As in a shutdown, a client that waits for a job asks again.
         return Ok(json!(false));
     }
     let text = "the master was lost with the call: whether it took effect is not known";

@@ -1,8 +1,8 @@
 //! Request handlers for clients, peers and joining nodes.
 //!
-//! `clients` is the daemon's side of the front's seam, `methods` the table of methods; `members`
-//! answers the other nodes, `forward` passes a call on to the master, `joining` lets a new node in,
-//! `alone` answers what a member can without a master.
+//! `clients` implements the front's service, and `methods` is the table of methods. `peers` answers
+//! the other nodes, `forward` passes a call to the master, `joining` admits a new node, and
+//! `no_master` answers during an election.
 
 pub mod clients;
 mod console;

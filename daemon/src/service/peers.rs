@@ -50,7 +50,7 @@ pub struct PeerHandler {
 }
 
 impl PeerHandler {
-    /// A desk that has no engine behind it yet: requests are answered with 503 until then.
+    /// A handler that has no engine behind it yet: requests are answered with 503 until then.
     pub fn new(cluster: Arc<Cluster>, raft: Sender<ToRaft>) -> PeerHandler {
         PeerHandler { cluster, raft, engine: OnceLock::new() }
     }
@@ -288,7 +288,7 @@ async fn snapshot(engine: &Engine, index: &str, at: &str) -> PeerResponse {
     }
 }
 
-/// Records of the history that end with `last`, as many as a parcel holds.
+/// Records of the history that end with `last`, as many as a batch holds.
 async fn history(engine: &Arc<Engine>, first: &str, last: &str) -> PeerResponse {
     let (Ok(first), Ok(last)) = (first.parse::<u64>(), last.parse::<u64>()) else {
         return refuse(StatusCode::BAD_REQUEST, "the range is two numbers");

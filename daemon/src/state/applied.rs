@@ -76,7 +76,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl AppliedState {
-    /// A board that shows this State.
+    /// Publishes this State first.
     pub fn new(state: State) -> AppliedState {
         let applied = state.applied;
         AppliedState {
@@ -173,7 +173,7 @@ impl AppliedState {
     /// Waits until the entry at `index` is applied here.
     pub async fn applied(&self, index: u64) {
         let mut applied = self.applied.subscribe();
-        // The sender lives as long as the board: this cannot fail while somebody waits on it.
+        // The sender lives as long as `self`: this cannot fail while somebody waits on it.
         let _ = applied.wait_for(|at| *at >= index).await;
     }
 
@@ -197,7 +197,7 @@ impl AppliedState {
     /// is committed.
     pub async fn job_archived(&self, sequence: u64) {
         while let Some(told) = self.next_word_of(sequence) {
-            // The board outlives who waits on it; a dropped sender would be looked at again.
+            // The sender outlives its waiters. If it were dropped, the loop would check again.
             let _ = told.await;
         }
     }

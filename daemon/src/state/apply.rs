@@ -1,9 +1,9 @@
 //! The apply thread: owns State, applies committed entries in order, carries effects to where they
 //! belong, and answers who proposed.
 //!
-//! Order of a batch: archived records to the history, then the new State to the board, then events
-//! and answers. So who is answered can read what was written, and a job that left State is found
-//! in the history.
+//! Order of a batch: archived records to the history, then the new State to `AppliedState`, then
+//! events and answers. So a caller can read its own write, and a job that left State is found in
+//! the history.
 
 use super::raft::ToRaft;
 use super::snapshot::Snapshotter;
@@ -105,7 +105,7 @@ impl Applier {
         self.applied.publish(self.state.clone());
         self.applied.pass_over_events(self.state.applied);
         self.applied.notify_job_ends(&ended);
-        // Commands of jobs that run on may have ended, too: who waits for one looks again.
+        // Commands of running jobs may have ended too, so their waiters check again.
         self.applied.notify_command_ends(&[], &before);
         self.applied.notify_due();
         self.applied.notify_applied();

@@ -13,9 +13,8 @@ const ALONE: u64 = 512;
 const TOGETHER: u64 = 10_000;
 /// Bytes of payload that stay in memory.
 const BYTES_MAX: u64 = 16 << 20;
-/// So many times as much stays while a member fetches a snapshot or waits for one: what follows
-/// behind it must still be here then, or it needs the next one, and under load never comes to an
-/// end.
+/// This many times more entries stay while a member fetches a snapshot. The entries after it must
+/// still be here, or under load the member would need one snapshot after another.
 const AWAITED: u64 = 8;
 
 /// Whether nobody else is a member: a learner needs entries, too.

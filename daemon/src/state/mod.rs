@@ -2,8 +2,8 @@
 //!
 //! `raft` owns the replica's node and does no I/O, `log_writer` owns the log, `apply` owns State,
 //! `snapshot` writes what apply hands it. Group commit comes from draining queues at each stage,
-//! without timers; `gathered` holds proposals back while a round of them is under way. The rest of
-//! the daemon proposes through `proposer` and reads State from the `board`.
+//! without timers; `proposal_queue` holds proposals back while a round of them is under way. The
+//! rest of the daemon proposes through `proposer` and reads State from `applied`.
 //!
 //! Side: these assert hard. A failure here is the node's failure: it says why and the process
 //! ends, because a half-alive node is worse than none.
@@ -95,8 +95,8 @@ pub fn before_a_stop(tell: impl Fn(&str) -> Duration + Send + Sync + 'static) {
     let _ = FAREWELL.set(Box::new(tell));
 }
 
-/// Tells the members why this node is about to stop. The first cause counts: the others follow from
-/// it. The words leave before a failing master hands over, so its heir knows why it leads.
+/// Broadcasts why this node is about to stop. Only the first cause counts. It is sent before a
+/// failing master transfers leadership, so that the successor can record it.
 fn tell_cause(why: String) -> &'static (String, Duration) {
     static CAUSE: OnceLock<(String, Duration)> = OnceLock::new();
     CAUSE.get_or_init(|| {

@@ -1,8 +1,9 @@
 //! The raft thread: owns the replica's node and does no I/O. It drains its queue, asks the node
 //! once what is to be done, and hands that to the log writer, to apply and to the other members.
 //!
-//! A leader's snapshot is fetched before the node hears of the offer, as in the simulation: who has
-//! taken one is silent until it is durable, and two of three voters could be left without a master.
+//! A leader's snapshot is fetched before raft sees the offer, as in the simulation. A node that has
+//! accepted one is silent until it is durable, which could leave two of three voters without a
+//! master.
 
 #[cfg(test)]
 mod tests;

@@ -45,7 +45,7 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     let (mut logged, mut told): (Vec<Placed>, Vec<Placed>) = (Vec::new(), Vec::new());
     let (mut newest, mut stops) = (0, BTreeSet::new());
     for (index, seen) in records {
-        // Every member hears last words, so two masters may tell them.
+        // Every member hears a stop reason, so two masters may record it.
         if seen.is("stopped") && !stops.insert((seen.node, seen.time)) {
             continue;
         }

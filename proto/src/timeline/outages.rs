@@ -27,7 +27,7 @@ pub struct Outage {
     pub has_started: bool,
     /// Whether it was taken out of the cluster while it was away.
     pub is_removed: bool,
-    /// If it was the master: who is instead, and since when.
+    /// The next master and the start of its leadership, if this node was the master.
     pub heir: Option<(u32, Time)>,
 }
 
@@ -71,7 +71,8 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
             "master" => {
                 close(&mut all, node, time);
                 if let Some(before) = seen.other.filter(|_| reason != "handed_over") {
-                    // A master that started again in its own office lost the office by that.
+                    // A master that restarted during its own term lost the leadership by that
+                    // restart.
                     let is_cause = |one: &&mut Outage| one.has_started && one.to > last_election;
                     match last(&mut all, before).filter(is_cause) {
                         Some(outage) => outage.heir = Some((node, time)),

@@ -1,7 +1,7 @@
 //! Which folder of a crate may import which.
 //!
-//! Only top-level modules count, which lie directly in a crate's `src`: a folder, or a file. Test code is exempt: it
-//! may put anything together.
+//! Only top-level modules count, which lie directly in a crate's `src`: a folder, or a file. Test
+//! code is exempt: it may put anything together.
 
 use super::rust;
 use super::workspace::{self, SourceFile};

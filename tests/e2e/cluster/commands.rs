@@ -293,7 +293,7 @@ fn a_long_output_outlives_the_disk_of_its_node() {
     cluster.nodes[at].kill9();
     std::fs::remove_dir_all(&cluster.nodes[at].data).expect("it is stopped");
     assert_eq!(told(&cluster), long_output());
-    // A spoilt copy is passed over, and one that is gone is made again on whoever joins.
+    // A corrupt copy is passed over, and one that is gone is made again on whoever joins.
     let master = cluster.master();
     let corrupt = cluster.nodes[master].data.join("blobs").join(digest);
     std::fs::write(&corrupt, "line 1\n").expect("its folder is there");

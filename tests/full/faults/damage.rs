@@ -56,7 +56,7 @@ fn damaged_and_replaced(what: &str) {
     }
     let place = site.follower();
     let id = 11 + place as u32;
-    // A spoilt block counts as a torn tail unless a later block says that it was synced.
+    // A corrupt block counts as a torn tail unless a later block says that it was synced.
     wait_until_synced(&site, id);
     set(&site, "in a block behind them");
     wait_until_synced(&site, id);

@@ -2,8 +2,9 @@
 //! killed, paused or stopped under them; everything that was acknowledged must be there, once.
 //!
 //! Owns the cluster and the loop ([`rounds`]), the writers ([`writer`]), how long nobody was
-//! served ([`downtime`]) and the comparison of all nodes at one index ([`consistency`]). The ledger of what
-//! was acknowledged is the one of [`crate::crash`]. Called by a suite and by the tests' program.
+//! served ([`downtime`]) and the comparison of all nodes at one index ([`consistency`]). The ledger
+//! of what was acknowledged is the one of [`crate::crash`]. Called by a suite and by the tests'
+//! program.
 
 pub mod consistency;
 pub mod downtime;

@@ -1,5 +1,5 @@
-//! What a master knows of the other members: the reports that [`tiebeam_executor::commit_wait`] and the
-//! conductor ask for. Who is awaited, and for how long, is decided there and in core.
+//! What a master knows of the other members: the reports that [`tiebeam_executor::commit_wait`] and
+//! the scheduler ask for. Who is awaited, and for how long, is decided there and in core.
 
 use super::net::Report;
 use super::simulation::{FIRST_NODE, Simulation};

@@ -13,7 +13,7 @@ enum Comes {
 }
 
 /// Crash points of the shell around the replica: where messages, installs, commands, the history
-/// and the conductor can be stopped. Those of log and snapshots are the replica's own.
+/// and the scheduler can be stopped. Those of log and snapshots are the replica's own.
 const SHELL_POINTS: [(&str, Comes); 32] = [
     ("elected", Comes::Seldom),
     ("send.before", Comes::Often),

@@ -3,14 +3,14 @@
 //!
 //! A run is a function of its seed: `tiebeam-tests sim --seed S` prints every message of it. First
 //! faults come densely while clients call; then everything is healed, and what is open must end.
-//! What is looked at is in [`invariants`]; what proves that looking helps, in [`injected_bugs`]. A failing
-//! seed is kept as a file under `tests/sim/found/`; stories that are told step by step are in
-//! `tests/sim/scripts/`.
+//! What is looked at is in [`invariants`]; what proves that looking helps, in [`injected_bugs`]. A
+//! failing seed is kept as a file under `tests/sim/found/`; stories that are told step by step are
+//! in `tests/sim/scripts/`.
 //!
 //! ```text
 //!             machine (one of 1, 3, 5)
 //! clients ─► pipeline ─► process ─► disk      each arrow takes simulated time;
-//!    ▲       conductor     │  ▲    programs   faults stop, slow or damage what is behind it
+//!    ▲       scheduler     │  ▲    programs   faults stop, slow or damage what is behind it
 //!    │       agent         ▼  │
 //!    │                 net, transfer          messages, chunks of snapshots, ranges of history
 //!    └──────────┬──────────┘
@@ -18,7 +18,7 @@
 //! ```
 //!
 //! What is decided while jobs run is the executor's, the same code in the daemon: `pipeline`,
-//! `conductor`, `commit`, `agent` and `shims` are its drivers here. What a run does not show: TLS,
+//! `scheduler`, `commit`, `agent` and `shims` are its drivers here. What a run does not show: TLS,
 //! certificates and the wire, and the daemon's own threads, whose order of work `process` and
 //! `machine` mirror.
 

@@ -24,7 +24,7 @@ use tiebeam_executor::scheduler::{
 use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::{Outcome, canonical, time::Time};
 
-/// A node's conductor and what it is about to do.
+/// A node's scheduler and what it is about to do.
 #[derive(Default)]
 pub(super) struct Conducting {
     scheduler: Option<Scheduler<Planted>>,
@@ -58,7 +58,7 @@ impl Simulation {
         Planted(self.settings.plant)
     }
 
-    /// Something may be due: the conductor looks, unless it is busy or rests.
+    /// Something may be due: the scheduler looks, unless it is busy or rests.
     pub(super) fn run_scheduler(&mut self, at: usize) -> Result<(), Halt> {
         self.applied_changed(at)?;
         self.functions_go_on(at);
@@ -90,7 +90,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Carries out what the conductor wants, up to the next proposal.
+    /// Carries out what the scheduler wants, up to the next proposal.
     fn act(&mut self, at: usize) {
         while let Some(act) = self.machines[at].pipeline.conducting.acts.pop_front() {
             if let SchedulerAction::Run(job) = act {
@@ -113,7 +113,7 @@ impl Simulation {
         }
     }
 
-    /// The conductor's proposal was answered: it goes on.
+    /// The scheduler's proposal was answered: it goes on.
     pub(super) fn scheduler_notified(&mut self, at: usize) {
         if self.machines[at].pipeline.conducting.busy {
             self.act(at);

@@ -94,9 +94,9 @@ pub(super) enum Event {
     Call(u64),
     /// Nobody answered a ticket.
     Expire(u64),
-    /// The conductor looks because something is due.
+    /// The scheduler looks because something is due.
     Schedule,
-    /// The conductor looks because time has passed.
+    /// The scheduler looks because time has passed.
     Look,
     /// A job's function runs.
     Run(u64),

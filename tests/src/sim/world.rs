@@ -216,7 +216,7 @@ impl stub::StubClock for SimWorld {
         self.now
     }
 
-    /// The run stands still; the conductor runs it again from its start, later.
+    /// The run stands still; the scheduler runs it again from its start, later.
     fn sleep(&self, _milliseconds: u64) -> BoxFuture<()> {
         Box::pin(std::future::pending())
     }

@@ -14,7 +14,8 @@
 //!   certificate) is taken as it is; give it as one word.
 //! * A name without a value is null; an empty word is the empty text.
 //!
-//! Parsing never looks at files and never asks the cluster; `files` and `coerce` come after it.
+//! Parsing never looks at files and never asks the cluster; `file_values` and `coerce` come after
+//! it.
 
 use crate::cli::output::failure::Failure;
 use serde_json::Value;

@@ -85,7 +85,7 @@ impl Execute for History {
             return verify.run(session);
         }
         let wanted = if self.filter.all { usize::MAX } else { self.filter.limit as usize };
-        // Of what a person has done, looks are most; who names a job wants to see that.
+        // Most of a person's jobs are reads, so they are hidden unless a job is named.
         let hides_reads = session.screen.terminal && !session.screen.json;
         let hides_reads = hides_reads && !self.filter.reads && self.filter.name.is_none();
         let mut records = Vec::new();

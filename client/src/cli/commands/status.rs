@@ -9,7 +9,7 @@ use crate::cli::session::Session;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
-/// Seconds to go on unless `--retry-for` is shorter: who asks for the state wants it now.
+/// The retry time in seconds, unless `--retry-for` is shorter. A status is wanted at once.
 const PATIENCE: u64 = 3;
 /// Columns of the members' table.
 const COLUMNS: [&str; 6] = ["id", "name", "address", "seat", "state", "version"];

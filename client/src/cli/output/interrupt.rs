@@ -20,7 +20,7 @@ pub struct Interrupt(Arc<Mutex<InterruptContext>>);
 struct InterruptContext {
     job: Option<String>,
     bar: Option<ProgressBar>,
-    /// The job has ended: what is interrupted is the output.
+    /// The job has ended, so Ctrl-C only interrupts the output.
     over: bool,
 }
 

@@ -243,9 +243,8 @@ fn read_file(path: &Path) -> Result<ClientFile, Failure> {
 }
 
 /// Finds the target. Each value is taken from the first place that has it; a password and a token
-/// stand for each other, so a password given by flag is not overruled by a token of the file. Who
-/// names another user than the file does, or a certificate to log in with, is not the file's user;
-/// and another cluster than the file's gets nothing of its login.
+/// stand for each other, so a password given by flag is not overruled by a token of the file. The
+/// file's login is ignored for another user, a client certificate, or another cluster.
 ///
 /// # Errors
 /// No place names an address.

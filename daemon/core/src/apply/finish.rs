@@ -105,7 +105,7 @@ impl State {
         self.locks_held.release(&job.locks);
         let mut locks = Vec::new();
         if commands.is_empty() {
-            // An expired request holds nothing. What its node tells later becomes an addendum.
+            // An expired request holds no lock. A later report from its node becomes an addendum.
             let expired =
                 job.record.commands.iter().filter(|one| one.result == crate::act::EXPIRED);
             commands.extend(expired.map(|command| (command.name.clone(), command.node)));

@@ -33,7 +33,7 @@ pub enum Cause {
     /// The quorum is lost for good; the node goes on alone with everything that it has. Its jobs
     /// are still its own, so the next master resumes them.
     Recovered,
-    /// A backup was restored on another machine: what ran then is not known here.
+    /// A backup was restored on another machine, so the fate of its running commands is unknown.
     Restored,
 }
 
@@ -173,8 +173,8 @@ impl State {
         }
     }
 
-    /// Ends what cannot go on. A change that was made waits for nobody any more; and what ran on
-    /// other machines is lost sight of, if this is another cluster's backup.
+    /// Ends the jobs that cannot continue. An applied change waits for no node any more. After a
+    /// restore, commands on other machines become indeterminate.
     fn end_live_jobs(&mut self, entry: &mut ApplyContext, new: &Incarnation) {
         let time = new.wall;
         let jobs = self.uncommitted.iter().copied().collect();
@@ -244,7 +244,7 @@ impl State {
         job
     }
 
-    /// Gives the node the only seat. Every other member keeps its incarnation for ever, so that it
+    /// Makes the node the only voter. Every other member keeps its incarnation for ever, so that it
     /// never comes back under the raft id that it had.
     fn make_only_voter(&mut self, new: &Incarnation, index: u64) {
         let raft_id = self.next_raft_id(new.node);

@@ -129,7 +129,7 @@ impl<'a> Choice<'a> {
             .then(|| (Objection::Step, format!("needs {from} to run first (needs.from)")))
     }
 
-    /// The image for a wish, and a note if a newer one takes a second step.
+    /// The image for the options, and a note if a newer one takes a second step.
     ///
     /// # Errors
     /// Names the nearest image and the rule that left it out.

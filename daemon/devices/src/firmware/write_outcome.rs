@@ -7,11 +7,11 @@ use super::inventory::Inventory;
 use super::version::is_absent;
 use serde::{Deserialize, Serialize};
 
-/// Looks that must agree on the version.
+/// Polls that must agree on the version.
 pub const AGREEING_POLLS: u32 = 3;
 /// Looks for which the old version may show: BMCs read their inventory anew after a restart.
 pub const LAG_POLLS: u32 = 20;
-/// Looks in which a BMC must begin to fetch.
+/// Polls in which a BMC must begin to fetch.
 pub const FETCH_POLLS: u32 = 10;
 /// Looks for which a BMC may be silent or show no task: many restart themselves and forget it.
 pub const DARK_POLLS: u32 = 60;
@@ -73,7 +73,7 @@ pub enum RunningVersion {
 }
 
 impl RunningVersion {
-    /// Compares two looks; `None` if the later one lacks the target.
+    /// Compares two polls; `None` if the later one lacks the target.
     pub fn of(
         image: &Image,
         target: &str,

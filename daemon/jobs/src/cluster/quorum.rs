@@ -63,7 +63,7 @@ pub(crate) fn entries(run: &Run) -> BTreeMap<u32, Value> {
     select::members(run)
 }
 
-/// A node's seat.
+/// A node's role.
 pub(crate) fn role(run: &Run, node: u32) -> Result<Member, JobError> {
     let state = run.state();
     state.members.get(&node).cloned().ok_or_else(|| {

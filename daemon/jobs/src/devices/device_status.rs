@@ -19,7 +19,7 @@ use tiebeam_devices::select::{self, SINFO, Selector};
 use tiebeam_devices::table::Query;
 use tiebeam_proto::RpcError;
 
-/// Seconds for a look without logins and programs.
+/// Seconds for a poll without logins and programs.
 const QUICK_S: i64 = 20;
 /// Seconds for any look: clients wait a minute for an answer.
 const SLOW_S: i64 = 55;

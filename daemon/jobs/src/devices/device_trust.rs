@@ -18,7 +18,7 @@ use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind};
 use tiebeam_devices::registry::Registry;
 use tiebeam_proto::Outcome;
 
-/// Seconds for the look: ten thousand key exchanges on a small member.
+/// Seconds for the poll: ten thousand key exchanges on a small member.
 const POLL_S: u64 = 900;
 
 pub(crate) static JOB: Job = Job {

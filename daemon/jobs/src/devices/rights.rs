@@ -72,7 +72,7 @@ pub(crate) fn visible(state: &State, caller: Principal<'_>) -> Registry {
     Rights::of(state, caller, &registry).narrow(registry)
 }
 
-/// Every permit allows a look; the job then shows only the [`visible`] devices.
+/// Every permit allows a poll; the job then shows only the [`visible`] devices.
 pub(crate) fn scope_of_survey(state: &State, caller: Principal<'_>, _: &Params) -> DeviceScope {
     let permits = state.permits_of(caller.user, caller.now).map(|(id, _)| *id).collect();
     DeviceScope { permits, ..DeviceScope::default() }

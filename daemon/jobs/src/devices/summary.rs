@@ -22,7 +22,7 @@ impl ResultSummary {
         self.results.entry(result).or_default().push(name.to_owned());
     }
 
-    /// Notes a look that did not work, under its worst fault. False if there is no miss.
+    /// Notes a poll that did not work, under its worst fault. False if there is no miss.
     pub fn note_misses<'a>(
         &mut self,
         name: &str,

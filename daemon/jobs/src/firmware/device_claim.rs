@@ -45,7 +45,7 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
     Ok(Value::Null)
 }
 
-/// Whatever an earlier hold still owes is owed by the new one.
+/// The new hold inherits the undo steps of an earlier one.
 fn claim(run: &Run, name: &str, mut hold: Hold) -> Result<(), JobError> {
     let at = path(&["devices", name]);
     let state = run.state();

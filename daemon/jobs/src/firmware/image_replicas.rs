@@ -12,7 +12,7 @@ pub const NO_LISTENER: &str = "no member that is online has the setting images.l
 /// Rounds of half a second for which members are waited for: a new master has heard nobody yet.
 const ROUNDS: u32 = 10;
 
-/// A member's answer to an errand.
+/// Sends a request to a member's image store.
 pub async fn request<T: DeserializeOwned>(
     run: &Run,
     node: u32,

@@ -1,9 +1,9 @@
 //! The jobs on firmware.
 //!
-//! `firmware_update` makes a `plan` from a `look` and the `rules`, and a `rollout` of it. Each
-//! machine is a `firmware_full_update`, which takes it out of `service` and starts a
+//! `firmware_update` builds a `plan` from the `inventory` and the `preconditions`, and `rollout`
+//! applies it. Each machine gets a `firmware_full_update`, which starts its `maintenance` and one
 //! `firmware_flash` for each target. `flash` has the steps of that. Only `device_return` brings a
-//! machine back.
+//! machine back into service.
 //!
 //! As for acts, the keys of records, commands and parts are a format.
 

@@ -37,7 +37,7 @@ pub fn of_hold(state: &State, device: &str, user: &str) -> Option<String> {
 }
 
 /// Whether a flash on a device has just ended unknown. No look shows a write without a task, or a
-/// shutdown that has begun. The time is one look shorter than the wait for rest, which outlasts it.
+/// shutdown that has begun. The time is one poll shorter than the wait for rest, which outlasts it.
 pub fn may_go_on(machine: &DeviceHandle<'_>, device: &str) -> bool {
     let world = machine.run.world();
     let lasts_us = u64::from(DARK_POLLS - 1) * machine.device.entry.poll_interval_ms() * 1000;

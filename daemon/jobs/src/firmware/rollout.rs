@@ -25,7 +25,7 @@ use tiebeam_proto::Outcome;
 const PART: &str = "firmware_full_update";
 /// Machines that a message names.
 const NAMED_MAX: usize = 3;
-/// Milliseconds between two looks at State.
+/// Milliseconds between two polls at State.
 const TICK_MS: u64 = 250;
 
 /// A machine's result. It is recorded, because the history may drop the child job's record.

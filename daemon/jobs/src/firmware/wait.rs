@@ -20,7 +20,7 @@ impl<'a> PollTimer<'a> {
         self.machine.run.clock().clock_us().saturating_sub(self.since_us) / 1000
     }
 
-    /// Whether the time of so many looks has passed.
+    /// Whether the time of so many polls has passed.
     pub fn polls_elapsed(self, looks: u32) -> bool {
         self.elapsed_ms() >= u64::from(looks) * self.machine.device.entry.poll_interval_ms()
     }

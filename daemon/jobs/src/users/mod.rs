@@ -176,8 +176,8 @@ fn is_locked(text: &str, encode: bool) -> bool {
     !encode && text.starts_with(['!', '*'])
 }
 
-/// As [`check_password`], and refuses what elsewhere stands for a user without a password: who
-/// means to lock a user out must not set a password of one character.
+/// As [`check_password`], and refuses what elsewhere stands for a user without a password: an
+/// attempt to lock a user out must not set a password of one character.
 pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     check_password(params, "password")?;
     let encode = params.get("encode_passwd").and_then(Value::as_bool).unwrap_or(true);

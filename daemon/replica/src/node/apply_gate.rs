@@ -6,9 +6,9 @@ use crate::entry::{Entry, EntryKind};
 use crate::membership::raw_change;
 use raft::eraftpb;
 
-/// Up to where a log proves by itself that it is committed: a change of members is proposed when
-/// the one before is applied. A torn write may have kept both and not the commit index; who then
-/// campaigned among the members of before both could win beside the leader of today.
+/// The index up to which a log proves itself committed: a conf change is only proposed after the
+/// previous one is applied. A torn write may keep both and lose the commit index. A node that then
+/// campaigned among the older members could win beside the current leader.
 pub(super) fn proven_commit(entries: &[Entry]) -> u64 {
     let mut changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Conf);
     changes.nth(1).map_or(0, |entry| entry.index)

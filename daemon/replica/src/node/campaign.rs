@@ -20,8 +20,8 @@ impl Node {
         self.elections += u64::from(campaigns && raft.election_elapsed == 0);
     }
 
-    /// Whether a leader's snapshot took the place of the log and is not applied yet. Who campaigns
-    /// then has raft look for unapplied changes of members in entries that are gone: it panics.
+    /// Whether a leader's snapshot has replaced the log and is not applied yet. A campaign would
+    /// then make raft search dropped entries for conf changes, and panic.
     pub(super) fn is_installing(&self) -> bool {
         self.raw.raft.raft_log.applied < self.installed
     }

@@ -2,7 +2,7 @@
 //!
 //! Raft refuses a vote to a candidate of a lower priority that has no more entries than the voter.
 //! A node that may not lead refuses nobody for it, or there might be no leader at all; and a member
-//! that the leader itself chose is measured against nobody's wish. Nor is one whose log ends in a
+//! that the leader itself chose is never refused for its priority. Nor is one whose log ends in a
 //! later term: raft compares the numbers of entries alone there, and a voter that kept some that
 //! nobody else has would refuse the only candidate that can win.
 

@@ -202,7 +202,7 @@ fn configuration_size(state: &State) -> Option<String> {
 }
 
 /// Names the members that do not answer. Only the master hears from every member often enough to
-/// say it; who has not begun to run yet is not missed.
+/// say it; a member that has never run is not reported.
 fn silent(state: &State, is_online: impl Fn(u64) -> bool) -> Option<String> {
     let missed = |member: &Member| !member.joining && !is_online(member.raft_id);
     let members = state.members.iter().filter(|(_, member)| missed(member));

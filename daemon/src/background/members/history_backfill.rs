@@ -51,7 +51,7 @@ pub struct BackfillRequest {
 pub struct Sent {
     /// The member's raft id.
     pub member: u64,
-    /// A parcel, or no bytes if it does not have the records.
+    /// A batch, or no bytes if it does not have the records.
     pub bytes: Bytes,
 }
 
@@ -87,14 +87,14 @@ enum BatchOutcome {
 #[derive(Debug, Default)]
 struct Plan {
     turn: usize,
-    /// Failures since the last parcel that was taken.
+    /// Failures since the last batch that was taken.
     failures: u32,
     /// Members that failed, and of which the log says so.
     named: BTreeSet<u64>,
 }
 
 impl Plan {
-    /// The pause after a parcel that was taken.
+    /// The pause after a batch that was taken.
     fn took(&mut self, bytes: usize, work: Duration) -> Duration {
         self.failures = 0;
         let rate = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND);
@@ -110,7 +110,7 @@ impl Plan {
         (pause, self.named.insert(member.unwrap_or(0)))
     }
 
-    /// Nothing is missing: whoever fails for the next gap is named again.
+    /// Nothing is missing, so failures for the next gap are logged anew.
     fn rest(&mut self) -> Duration {
         *self = Plan { turn: self.turn, ..Plan::default() };
         POLL_INTERVAL
@@ -137,8 +137,8 @@ pub async fn from_members(engine: Arc<Engine>) {
     fill_gaps(engine.history_thread.clone(), fetch, engine.stop.clone()).await;
 }
 
-/// Fills gaps of the history until the node stops. `fetch` asks one member for a parcel as
-/// [`History::parcel`](tiebeamd_store::history::History::parcel) makes it, and gives up by itself.
+/// Fills gaps of the history until the node stops. `fetch` asks one member for a batch as
+/// [`History::batch`](tiebeamd_store::history::History::batch) makes it, and gives up by itself.
 pub async fn fill_gaps<F>(handle: HistoryHandle, fetch: F, stop: CancellationToken)
 where
     F: Fn(BackfillRequest) -> BoxFuture<'static, Result<Sent, NotSent>> + Send + Sync,
@@ -156,7 +156,7 @@ where
     }
 }
 
-/// Fetches one parcel; gives how long to rest.
+/// Fetches one batch; gives how long to rest.
 async fn step<F>(handle: &HistoryHandle, fetch: &F, plan: &mut Plan) -> Duration
 where
     F: Fn(BackfillRequest) -> BoxFuture<'static, Result<Sent, NotSent>>,
@@ -229,7 +229,7 @@ fn member_failed(
     pause
 }
 
-/// A parcel of records of the history that ends with `to`, from this member; empty if it has none.
+/// A batch of records of the history that ends with `to`, from this member; empty if it has none.
 async fn history_batch(
     cluster: &Cluster,
     member: u64,
@@ -309,7 +309,7 @@ mod tests {
         assert_eq!(thread.history.record(1).unwrap().as_ref(), records.first());
         assert_eq!(thread.history.verify(Default::default()).unwrap().records, 1_500);
         let asked = asked.lock().unwrap();
-        // Three failures, then it stays with the sound one; a parcel holds some 700 records.
+        // Three failures, then it stays with the sound one; a batch holds some 700 records.
         let turns: Vec<_> = asked.iter().map(|ask| ask.turn).collect();
         assert_eq!(turns[..4], [0, 1, 2, 3], "{asked:?}");
         assert!(turns[4..].iter().all(|turn| *turn == 3) && (5..9).contains(&turns.len()));

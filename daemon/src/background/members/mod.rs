@@ -1,8 +1,8 @@
 //! The background loops for membership: reports, promotion, snapshots, backfill and key rotation.
 //!
-//! `keeper` looks what is due; `install` fetches a snapshot that was offered, `catch_up` the
-//! history behind it, `rotation` a new cluster key; `preference` hands the master's place to the
-//! voter that is wanted most.
+//! `reconcile` decides which of them is due. `snapshot_install` fetches an offered snapshot,
+//! `history_backfill` the history behind it, and `key_rotation` a new cluster key. `affinity` moves
+//! leadership to the preferred voter.
 
 pub mod affinity;
 pub mod history_backfill;

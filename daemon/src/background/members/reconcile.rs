@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const FACTS_EVERY: Duration = Duration::from_secs(5);
 /// After so many election timeouts without a master a node leads that only lacks its hot index.
 const MASTERLESS_TIMEOUTS: u32 = 5;
-/// Election timeouts between two tries to leave the office to somebody.
+/// Election timeouts between two attempts to transfer leadership.
 const TRY_TIMEOUTS: u32 = 10;
 /// Nothing was applied for so long: nobody waits.
 const QUIET_AFTER: Duration = Duration::from_millis(100);
@@ -132,11 +132,11 @@ pub async fn catch_up(engine: Arc<Engine>) {
     }
 }
 
-/// Something that a node owes its cluster and that takes a while.
+/// A slow membership task, which runs beside the loop.
 struct Duty {
     /// Whether there is something to do.
     is_due: fn(&Engine) -> bool,
-    /// Does it once; what fails is due again at the next look.
+    /// Runs the task once. After a failure it is due again at the next poll.
     act: fn(Arc<Engine>) -> BoxFuture<'static, ()>,
 }
 
@@ -167,7 +167,7 @@ struct Reconciler {
     preference: AffinityBalancer,
 }
 
-/// Does what this node owes its cluster, until it stops.
+/// Runs the membership loop until the node stops.
 pub async fn run(engine: Arc<Engine>, raft: Sender<ToRaft>) {
     let mut changes = engine.applied.follow_cluster();
     let (mut role, mut published) = (engine.role.clone(), engine.published.follow());
@@ -253,9 +253,8 @@ fn older_member(state: &State, own: u64, refusing: &[u32], answering: &[u64]) ->
     answering.iter().find(known).copied().filter(|_| is_refused)
 }
 
-/// To whom the master leaves its office: to an older member if a voter refuses this one, or to the
-/// next one if this node may not lead or has a full disk.
-/// Only to one that may and can lead itself.
+/// The member to transfer leadership to: an older one if a voter refuses this node, or the next
+/// best if this node may not lead or has a full disk. The successor must be able to lead.
 fn successor(engine: &Engine, state: &State, electable: bool) -> Option<u64> {
     let mut next = successors(&engine.cluster, state);
     next.retain(|one| could_lead(&engine.cluster, state, *one));
@@ -270,7 +269,7 @@ struct Candidacy {
     priority: u32,
     /// When there was a master last.
     led: Instant,
-    /// When this node last tried to leave the office to somebody.
+    /// The time of the last attempt to transfer leadership.
     tried: Option<Instant>,
 }
 
@@ -304,8 +303,8 @@ impl Candidacy {
             // The raft thread has gone only if the node stops.
             let _ = raft.send(ToRaft::Electable(able));
         }
-        // While the office is handed over no change is taken: an heir that does not take it is not
-        // asked all the time.
+        // A transfer blocks all changes, so a successor that does not take over is not asked
+        // continually.
         if engine.cluster.is_master()
             && self.tried.is_none_or(|at| at.elapsed() > timeout * TRY_TIMEOUTS)
             && let Some(next) = successor(engine, state, able && engine.space.is_enough())
@@ -353,7 +352,7 @@ fn is_step_due(engine: &Engine) -> bool {
     engine.is_master() && has_step()
 }
 
-/// Does the next thing that a master owes its members.
+/// Does the master's next step for its members.
 async fn take_step(engine: Arc<Engine>) {
     let state = engine.applied.state();
     if let Some(step) = next_step(&engine.cluster, &state) {

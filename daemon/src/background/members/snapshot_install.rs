@@ -1,9 +1,9 @@
 //! Downloads the snapshot that the leader offered, verifies it, and installs it by a rename.
 //!
-//! The newest order wins. A fetch that fails is tried again, with any member that answers, for as
-//! long as the order stands; pieces that are here are not fetched again. Raft hears of it when it
-//! is here, and goes on with its log until then. What no member has is given up: a leader offers
-//! another one to who has not got it.
+//! The newest offer wins. A fetch that fails is tried again, with any member that answers, for as
+//! long as the offer stands; pieces that are here are not fetched again. Raft hears of it when it
+//! is here, and goes on with its log until then. A snapshot that no member has is given up, and the
+//! leader offers another.
 //!
 //! One checksum covers the file. A digest for each piece would only save that good pieces are
 //! fetched again.

@@ -27,8 +27,8 @@ const REVIEW_EVERY: Duration = Duration::from_secs(600);
 /// Longest wait for members to fetch one blob.
 const KEEP_WAIT: Duration = Duration::from_secs(60);
 
-/// Blobs that lack copies which no member took: when each is offered again. Whoever found that one
-/// does sees to it, whether it is the first holder or not.
+/// The retry times of blobs whose copies no member accepted. The node that found the lack retries,
+/// even if it is not the first holder.
 #[derive(Debug, Default)]
 struct Tries(BTreeMap<String, Try>);
 

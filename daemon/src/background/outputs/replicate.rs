@@ -2,7 +2,7 @@
 //!
 //! The holder asks a member to keep a blob, the member fetches it from the holder and verifies it:
 //! nobody takes bytes that they did not ask for. A member that cannot be reached when a command
-//! ends does not hold the end up: the record says who has it, and `tend` makes up for the rest.
+//! ends does not hold the end up: the record says who has it, and `repair` makes up for the rest.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{self, RemoteError};
@@ -174,8 +174,8 @@ fn shorten(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<(), BlobErro
     engine.host.blobs().fold(digest, |job| is_past(&state, job), state.chain.index)
 }
 
-/// Fetches a blob from the member that asked this node to keep it. Once begun it goes on when that
-/// one waits no longer: who asks again finds it.
+/// Fetches a blob from the member that asked this node to keep it. The fetch continues after that
+/// member's timeout, so that its retry succeeds.
 ///
 /// # Errors
 /// It is not here now.
@@ -214,7 +214,7 @@ async fn receive(
 ) -> Result<(), FetchError> {
     let mut incoming = engine.host.blobs().receive(digest).map_err(FetchError::Blob)?;
     loop {
-        // Others write, too: what was enough at the begin may be little now.
+        // Other writers may have used the free space since the start.
         if !engine.space.is_enough() {
             return Err(FetchError::NoRoom);
         }
@@ -272,7 +272,7 @@ pub async fn piece_of(
         return Ok((piece.to_vec(), piece.len() == rest.len()));
     };
     if from == 0 {
-        // Pieces are not verified one by one: a spoilt copy must be gone before the first.
+        // Pieces are not verified one by one: a corrupt copy must be gone before the first.
         drop_corrupt(engine, digest).await;
     }
     for member in having(engine, command) {
@@ -332,7 +332,7 @@ async fn gather(
     Ok(sound.then_some(whole))
 }
 
-/// Removes this node's copy if it is spoilt: whoever has a sound one makes up for it.
+/// Deletes this node's copy if it is corrupt. A holder of a good copy replaces it.
 pub(super) async fn drop_corrupt(engine: &Engine, digest: &str) {
     let (blobs, digest) = (engine.host.blobs().clone(), digest.to_owned());
     let looked = tokio::task::spawn_blocking(move || blobs.remove_corrupt(&digest)).await;

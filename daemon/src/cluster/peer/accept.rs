@@ -68,8 +68,8 @@ struct Entered {
 
 impl PeerAcceptor for Acceptor {
     fn enter(&self, hello: StartHandshake<TcpStream>, address: SocketAddr) {
-        // No waiting here: whoever waits holds a socket that nothing else counts. A member comes
-        // again soon enough.
+        // Refuse instead of waiting, because a waiting socket is under no limit. A member dials
+        // again soon.
         let Some(turn) = self.admission.handshake_now(address.ip()) else {
             return note(&self.shared, address, &EntryError::Full);
         };
@@ -141,7 +141,7 @@ async fn enter(
     Ok(Entered { stream, link, purpose: theirs.purpose })
 }
 
-/// Serves a peer that came in, until its seat is closed.
+/// Serves a peer that came in, until its slot is closed.
 async fn serve(shared: Arc<Shared>, entered: Entered) {
     let Entered { mut stream, link, purpose } = entered;
     let slot = link.take_slot(purpose);

@@ -1,7 +1,7 @@
 //! The state of one peer: its address, outbox, last contact and connection slots.
 //!
 //! A link lives as long as the member is in the directory; `gone` ends everything that belongs to
-//! it. It does no I/O. `stream`, `requests` and `door` work with it.
+//! it. It does no I/O. `stream`, `requests` and `accept` work with it.
 
 use super::outbox::Outbox;
 use super::requests::Client;

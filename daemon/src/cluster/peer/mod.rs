@@ -4,10 +4,10 @@
 //! material of `tls`), the dialer's first byte says what the connection is (`wire`). `R` is a
 //! one-way stream of frames, raft's path (`stream`, out of an `outbox`); `H` is HTTP/2 for
 //! everything that asks and waits (`requests`). Every node dials both to every other member
-//! (`dial`), so a pair has two streams and each direction has its own order. `door` takes what the
-//! front accepted; `link` is all that is kept of one member; `quiet` keeps a stranger who tries
-//! again from filling the log. Streams run on a thread of their own (`socket`), everything else on
-//! the daemon's runtime.
+//! (`dial`), so a pair has two streams and each direction has its own order. `accept` takes what
+//! the front accepted; `link` is all that is kept of one member; `log_throttle` keeps a stranger
+//! who tries again from filling the log. Streams run on a thread of their own (`socket`),
+//! everything else on the daemon's runtime.
 //!
 //! This module knows who is a member only by its [`Directory`] and what arrived only as bytes: it
 //! reads no State, no file, and never panics on what a peer sends. The daemon starts it once.
@@ -136,7 +136,7 @@ struct Shared {
     directory: Arc<dyn Directory>,
     service: Arc<dyn PeerService>,
     stop: CancellationToken,
-    /// The daemon's runtime: strangers at the door, and requests.
+    /// The daemon's runtime, for handshakes and requests.
     runtime: Handle,
     /// The thread of the streams.
     streams: Handle,

@@ -35,7 +35,7 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Bytes of one HTTP/2 frame.
 const FRAME_BYTES: u32 = 64 << 10;
-/// The host of all requests: who is meant is settled by the connection.
+/// The host of all requests. The connection itself determines the peer.
 const HOST: Authority = Authority::from_static("peer.tiebeam.invalid");
 
 #[derive(Debug, thiserror::Error)]

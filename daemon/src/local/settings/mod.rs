@@ -1,9 +1,9 @@
 //! Node settings: `<data>/tiebeamd.yaml`, this node's own file.
 //!
 //! This module owns what can be set, its defaults and its checks; [`keys`] documents every key,
-//! [`load`] reads file, environment and flags, [`template`] writes the commented file, [`reload`] says
-//! what SIGHUP can change. Settings are not replicated: whoever is root on a node decides them.
-//! Nothing here is a secret. Start-up and SIGHUP call it; it reports and never panics.
+//! [`load`] reads file, environment and flags, [`template`] writes the commented file, [`reload`]
+//! says what SIGHUP can change. Settings are not replicated: whoever is root on a node decides
+//! them. Nothing here is a secret. Start-up and SIGHUP call it; it reports and never panics.
 
 pub mod keys;
 pub mod load;

@@ -2,7 +2,7 @@
 //!
 //! The other end must show a chain with the certificate that the pin fits, and a node certificate
 //! signed by it; its name does not count, because every member of the cluster may answer. Nothing
-//! is sent before that is so. `enter` joins over it, `dev` runs its jobs.
+//! is sent before that is so. `enroll` joins over it, `dev` runs its jobs.
 
 use crate::local::cert_chain;
 use crate::local::certificate::{Summary, provider};
@@ -68,7 +68,7 @@ pub struct Reply {
     pub body: Bytes,
 }
 
-/// One request: where to, and what.
+/// One POST request.
 pub struct Post<'a> {
     /// `host:port`.
     pub address: &'a str,
@@ -139,7 +139,7 @@ async fn connect(
         |error: &std::io::Error| error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     connected.map_err(|error| match is_refusal(&error) {
         true => DialError::Tls(address.to_owned(), error),
-        // It hung up: a node that stops, or has too many at its door, proves nothing.
+        // The peer hung up. That proves nothing, because it may be stopping or overloaded.
         false => DialError::Connect(address.to_owned(), error),
     })
 }

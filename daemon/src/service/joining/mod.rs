@@ -1,7 +1,7 @@
 //! The master's side of a join, with the request and response types.
 //!
-//! `token` reads the text of a token, `desk` answers the node that has one. The node's key is made
-//! on the node and never leaves it.
+//! `token` reads the text of a token, `handler` answers the node that has one. The node's key is
+//! made on the node and never leaves it.
 
 pub mod handler;
 pub mod token;

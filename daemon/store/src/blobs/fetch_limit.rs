@@ -1,8 +1,7 @@
 //! Limits fetches of blobs from peers: one at a time for each blob, and few in all.
 //!
-//! Owns nothing but their names. A disk that fills up is looked at between two pieces, so the
-//! number of those who write at once bounds by how much the look can be late. Who fetches takes a
-//! turn and gives it back by dropping it.
+//! Free space is checked between two chunks, so the number of concurrent fetches bounds how late
+//! that check can be. A fetch holds a permit, and returns it by dropping it.
 
 use super::Blobs;
 use std::collections::BTreeSet;

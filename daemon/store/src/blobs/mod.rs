@@ -5,10 +5,10 @@
 //! further members, makes up for lost copies and gives it up with its jobs. A record names a blob
 //! and its holders; the chain stands without it.
 //!
-//! Beside each blob lies `<digest>.jobs` (`marks`). It is durable before the blob has its name, and
-//! one lock is held while either changes: so no stop leaves a blob that belongs to nobody, and none
-//! is removed for its old jobs while a new one gets it. A blob without such a file (a backup has
-//! none) stays.
+//! Beside each blob lies `<digest>.jobs` (`references`). It is durable before the blob has its
+//! name, and one lock is held while either changes: so no stop leaves a blob that belongs to
+//! nobody, and none is removed for its old jobs while a new one gets it. A blob without such a file
+//! (a backup has none) stays.
 
 mod fetch_limit;
 pub mod references;
@@ -95,7 +95,7 @@ pub fn is_digest(name: &str) -> bool {
 }
 
 impl Blobs {
-    /// Those in `<data>/blobs`. Who shares a folder shares a clone of this.
+    /// The blobs in `<data>/blobs`. All users of that directory share clones of one value.
     pub fn of(data: &Path) -> Blobs {
         Blobs { folder: data.join("blobs"), shared: Arc::default() }
     }

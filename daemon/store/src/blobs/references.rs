@@ -1,9 +1,9 @@
 //! Records which jobs reference a blob.
 //!
-//! Owns the text beside a blob, which also travels with the wish that a copy be kept: a line per
-//! job whose record names it. Of many jobs those that are archived become one line, `records` and
-//! the place in the chain up to which their records lie: so the text stays short, however many
-//! jobs print the same. Pure; `mod` reads and writes the files.
+//! Owns the text beside a blob, which also travels with the request for a copy: a line per job
+//! whose record names it. Of many jobs those that are archived become one line, `records` and the
+//! place in the chain up to which their records lie: so the text stays short, however many jobs
+//! print the same. Pure; `mod` reads and writes the files.
 
 use crate::history::JobId;
 use std::collections::BTreeSet;

@@ -1,11 +1,11 @@
 //! Backfills gaps in the history. It verifies batches of records from a peer, newest first, and
 //! writes segments.
 //!
-//! A parcel must end where the gap ends, with the hash that the record behind it follows, and each
+//! A batch must end where the gap ends, with the hash that the record behind it follows, and each
 //! of its records must have its own hash; so what is taken is what the chain's head vouches for,
-//! and the next parcel is verified against this one. (Below a pruned record, of which nothing but
+//! and the next batch is verified against this one. (Below a pruned record, of which nothing but
 //! the hash is left, the order of hashes is the peer's word; peers are members, and a segment that
-//! was always here proves no more.) Each parcel becomes a **part**: a file of blocks that no reader
+//! was always here proves no more.) Each batch becomes a **part**: a file of blocks that no reader
 //! looks at. When the parts have a segment's bytes, or reach the end of the gap, they are copied in
 //! order into one file, which is synced, renamed to a segment, indexed, and shown to readers.
 //!
@@ -68,7 +68,7 @@ struct Wanted {
     anchor: Hash,
 }
 
-/// A parcel that was written.
+/// A batch that was written.
 #[derive(Debug)]
 struct WrittenBatch {
     first: u64,
@@ -92,7 +92,7 @@ impl HistoryHandle {
         self.shared.filler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The records to ask for next, from and to: the rest of the newest gap. A parcel that ends at
+    /// The records to ask for next, from and to: the rest of the newest gap. A batch that ends at
     /// `to` is what [`HistoryHandle::fill`] takes. `None` if nothing is missing. Blocks, for a
     /// second at most: it finishes what a crash or a new floor left.
     ///
@@ -105,7 +105,7 @@ impl HistoryHandle {
         Ok(wanted?.map(|wanted| (wanted.from, wanted.to)))
     }
 
-    /// Verifies a parcel and keeps its records. Blocks, for a second when a segment is made.
+    /// Verifies a batch and keeps its records. Blocks, for a second when a segment is made.
     ///
     /// # Errors
     /// [`HistoryError::Mismatch`] if it is not what belongs there; else what the operating system
@@ -254,7 +254,7 @@ impl Backfill {
         Ok(())
     }
 
-    /// Writes a parcel as a part, in blocks of the usual size.
+    /// Writes a batch as a part, in blocks of the usual size.
     fn take(&mut self, batch: &Block) -> Result<(), HistoryError> {
         let path = part_path(&self.library.folder, batch.first);
         let compress = HistoryError::io("compress for", &path);

@@ -78,7 +78,7 @@ impl History {
 
     /// The newest record up to which none above `above` is missing.
     pub fn contiguous_to(&self, above: u64) -> u64 {
-        // Before the gaps: who skips tells of the gap first.
+        // Read this before the gaps, because a skip records its gap first.
         let newest = self.newest();
         let gaps = self.shared.gaps(self.floor());
         let gap = gaps.iter().find(|(_, to)| *to > above);

@@ -18,7 +18,7 @@
 //! **Extents.** A segment is named by its first record, and each block says what its records
 //! follow, so a history may have gaps: a node that was given a snapshot appends behind State's
 //! head while older records are still missing. [`History::gaps`] names them. They are filled from a
-//! peer with [`HistoryHandle::fill`], newest first, each parcel verified against the hash that
+//! peer with [`HistoryHandle::fill`], newest first, each batch verified against the hash that
 //! follows it, and become segments like all others.
 //!
 //! **The floor** is State's: from the moment a cut is applied, readers see nothing below it. The

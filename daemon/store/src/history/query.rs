@@ -363,7 +363,7 @@ impl History {
 
     /// This index, or the next one that a segment or the memory may have.
     fn skip_gap(&self, index: u64) -> u64 {
-        // The memory first, here and below: what leaves it is in a segment before.
+        // Read the memory first, because a record is in a segment before it leaves the memory.
         let pending = self.shared.queue.oldest_from(index);
         let inside = || self.shared.library.segment(index).is_some_and(|s| index <= s.last());
         if pending == Some(index) || inside() {

@@ -1,8 +1,8 @@
 //! The queue of records and commands for the history's writer thread.
 //!
 //! It is queue and memory in one: the thread takes records from it in order, and readers find them
-//! in it until they can be found in the segments and the index. It is bounded; who hands over more
-//! than the disk takes waits here. Locks are held for a few map operations, never across I/O.
+//! in it until they can be found in the segments and the index. It is bounded; a producer that is
+//! faster than the disk waits here. Locks are held for a few map operations, never across I/O.
 
 use super::HistoryError;
 use super::index_fields::{IndexFields, JobId, Subject};
@@ -25,7 +25,7 @@ const LINGER: Duration = Duration::from_millis(20);
 /// The callback of a sync, which gets the last durable record.
 pub(super) type Synced = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>;
 
-/// A wish to the history thread.
+/// A command for the history thread.
 pub(super) enum WriterCommand {
     /// Answer when everything up to this record is durable.
     SyncTo(u64, Synced),
@@ -99,7 +99,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Leaves a wish; one that can no longer be fulfilled is given back.
+    /// Queues a command, or returns it if the thread has ended.
     pub(super) fn push_command(
         &self,
         command: WriterCommand,
@@ -172,7 +172,7 @@ impl Queue {
         self.room.notify_all();
     }
 
-    /// Notes that the thread has ended, and why; gives the wishes that nobody will fulfil.
+    /// Records that the thread has ended and why, and returns the commands that will never run.
     pub(super) fn fail(&self, reason: Arc<str>) -> Vec<WriterCommand> {
         let mut inner = self.lock();
         inner.failed = Some(reason);

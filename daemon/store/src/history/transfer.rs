@@ -1,10 +1,10 @@
 //! The format of the record batches that nodes send each other.
 //!
-//! A parcel is a run of records without a gap, with the hash that the first of them follows. On the
+//! A batch is a run of records without a gap, with the hash that the first of them follows. On the
 //! wire it is a version byte and one block, the same form that segments have: compressed, with a
 //! checksum, and able to carry a pruned record as its hash alone. Segments of two nodes hold the
 //! same records and not the same bytes, so what is sent is records, whatever the blocks of the
-//! sender. A parcel is bounded before it is decompressed. Who receives one verifies it
+//! sender. A batch is bounded before it is decompressed. Who receives one verifies it
 //! ([`super::backfill`]); the checksum only tells a broken transfer from a wrong peer.
 
 use super::HistoryError;
@@ -12,14 +12,14 @@ use super::block::{Block, HEADER_BYTES, Header, LEVEL, RecordBody};
 use super::query::History;
 use tiebeam_proto::chain::{GENESIS, Hash};
 
-/// Bytes of records in one parcel at most, but for its last record.
+/// Bytes of records in one batch at most, but for its last record.
 pub const BATCH_BYTES: usize = 1 << 20;
 
-/// Bytes of records that a parcel is believed to hold: [`BATCH_BYTES`] and the largest record,
+/// Bytes of records that a batch is believed to hold: [`BATCH_BYTES`] and the largest record,
 /// which is a full configuration, with room.
 const BATCH_RAW_BYTES_MAX: u32 = 32 << 20;
 
-/// The form of a parcel.
+/// The form of a batch.
 const VERSION: u8 = 1;
 
 /// A run of records without a gap.
@@ -40,7 +40,7 @@ pub enum RecordBatchError {
 }
 
 impl RecordBatch {
-    /// Reads a parcel.
+    /// Reads a batch.
     ///
     /// # Errors
     /// [`RecordBatchError`].
@@ -81,7 +81,7 @@ impl RecordBatch {
 }
 
 impl History {
-    /// The newest records of a range that ends at `to`, as they fit into a parcel, encoded; `from`
+    /// The newest records of a range that ends at `to`, as they fit into a batch, encoded; `from`
     /// is the oldest that is wanted. No bytes if the record `to` is not here: another node may
     /// have it. For a peer that fills a gap.
     ///

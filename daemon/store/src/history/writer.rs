@@ -70,7 +70,7 @@ pub struct Metrics {
     pub filled: AtomicU64,
     /// Of those, the ones that no segment has yet: readers do not see them.
     pub collected: AtomicU64,
-    /// Parcels from a peer that were not what belongs there.
+    /// Batches from a peer that were not what belongs there.
     pub mismatches: AtomicU64,
     /// Segments removed because they lay below the floor.
     pub dropped: AtomicU64,
@@ -231,8 +231,8 @@ impl HistoryHandle {
         self.shared.floor.fetch_max(index, Relaxed);
     }
 
-    /// Removes whole segments below this record, later, on the history thread. To be called when
-    /// a snapshot whose floor it is is durable: what is replayed on it is never missed.
+    /// Deletes whole segments below this record, later, on the history thread. Call only after a
+    /// snapshot with this floor is durable. Otherwise replay could need a dropped record.
     pub fn drop_below(&self, index: u64) {
         self.set_floor(index);
         // A history that has stopped drops them after the next start.
@@ -351,7 +351,7 @@ impl Writer {
     }
 
     fn write(&mut self, taken: WriterWork) -> Result<(), HistoryError> {
-        // Wishes first: if a record ends us, those who wait are told.
+        // Commands come first, so that their waiters are notified if a record ends the thread.
         let commands = sorted(taken.commands);
         self.drop_below = self.drop_below.max(commands.drop_below);
         self.waiters.extend(commands.waiters);
@@ -601,7 +601,7 @@ fn opened_index(opened: Result<Indexer, HistoryError>) -> Result<Option<Indexer>
     }
 }
 
-/// Wishes by what they are for.
+/// Commands, grouped by purpose.
 #[derive(Default)]
 struct WriterCommands {
     waiters: Vec<Waiter>,
@@ -635,7 +635,7 @@ fn sorted(commands: Vec<WriterCommand>) -> WriterCommands {
 impl Shared {
     /// The newest record that was handed over or written.
     pub(super) fn newest(&self) -> Option<u64> {
-        // The memory first: what leaves it counts as written before.
+        // Read the memory first, because a record counts as written before it leaves the memory.
         let waiting = self.queue.newest();
         let written = self.metrics.written.load(Relaxed);
         waiting.max(Some(written).filter(|index| *index > 0))

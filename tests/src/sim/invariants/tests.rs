@@ -37,7 +37,7 @@ fn change(state: &State, name: &str, value: u64) -> Body {
     Body::RunOnce(Box::new(RunOnce { submission, plan, times: Stages::default() }))
 }
 
-/// What applying a body gives, to be spoilt before it is looked at.
+/// What applying a body gives, to be corrupt before it is looked at.
 struct Step {
     entry: Entry,
     proposal: Proposal,

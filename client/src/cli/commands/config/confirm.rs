@@ -105,8 +105,8 @@ fn change(
     Ok(Exit::Ok)
 }
 
-/// The revision of the last change at or below a path, asked for before the diff is made: what
-/// comes in between is then a conflict too. Null if it is longer ago than the log looks back.
+/// The revision of the last change at or below a path. It is read before the diff, so that a change
+/// in between is a conflict. Null if it is older than the log reaches.
 pub(super) fn last_change(session: &mut Session, path: &str) -> Result<Value, Failure> {
     let params = params([("path", json!(path)), ("limit", json!(1))]);
     let log = run_job(session, "config_log", params, &StartOptions::default())?;

@@ -140,7 +140,7 @@ impl<'a> DeviceHandle<'a> {
         self.memoize(key, async { Ok(self.now_s()) }).await
     }
 
-    /// Waits between two looks: the longer a wait has lasted, the rarer the looks.
+    /// Waits between two polls: the longer a wait has lasted, the rarer the polls.
     pub async fn pause(&self, began_s: u64) -> Result<(), JobError> {
         self.run.clock().sleep((self.now_s().saturating_sub(began_s) * 100).clamp(500, 5000)).await;
         self.ensure_not_stopped()
@@ -162,7 +162,7 @@ impl<'a> DeviceHandle<'a> {
             .await
     }
 
-    /// One fresh look. A look that was cut short because the job is to stop is an error.
+    /// One fresh look. A poll that was cut short because the job is to stop is an error.
     pub async fn poll(
         &self,
         question: SurveyKind,
@@ -178,7 +178,7 @@ impl<'a> DeviceHandle<'a> {
         Ok(found.into_values().next().unwrap_or_default())
     }
 
-    /// A look with the check `state` that some member was able to make. A look that nobody could
+    /// A poll with the check `state` that some member was able to make. A poll that nobody could
     /// make must not pass for a silent machine, or a healthy one would get the hardest rung.
     pub async fn poll_until_reachable(&self, checks: &[Check]) -> Result<DeviceReport, JobError> {
         let began_s = self.now_s();

@@ -1,8 +1,9 @@
 //! The steps that `device_power`, `device_reboot` and `device_run` share.
 //!
-//! `call` reads and admits the parameters. A `fleet` makes a part of each device, and a `preview`
-//! only looks. One device is a `machine`: its `rules` are checked, with those for `members`, and it
-//! gets its `drain`. Then it is `switch`ed, goes through a `restart`, or gets a `program`.
+//! `params` validates the call. `fleet` starts a child job for each device, and `preview` is the
+//! dry run. For one device, `device_handle` polls and sends requests, `preconditions` and `members`
+//! check the rules, and `drain` takes it out of Slurm. The action itself is `power`, `restart` or
+//! `program`.
 //!
 //! A new master runs the function again from its start, perhaps in a newer version. Every look that
 //! decides something is therefore recorded, and the keys of records and commands are a format.

@@ -22,7 +22,7 @@ struct Attempt {
     began_s: u64,
 }
 
-/// A verdict, the look that it rests on, and the cluster time of that look.
+/// A verdict, the poll that it rests on, and the cluster time of that poll.
 type Watched = (RestartOutcome, MachineStatus, u64);
 
 struct Climb<'a> {
@@ -55,7 +55,7 @@ pub(super) async fn climb(
     ended
 }
 
-/// The look comes after every long wait: the machine may have come up meanwhile.
+/// The poll comes after every long wait: the machine may have come up meanwhile.
 async fn poll_when_idle(machine: &DeviceHandle<'_>) -> Result<MachineStatus, JobError> {
     preconditions::wait_for_bmc(machine).await?;
     if !machine.job()?.has_acted() {
@@ -93,7 +93,7 @@ impl Climb<'_> {
         })
     }
 
-    /// Looks before a further rung; true if the last one has worked after all.
+    /// Polls before a further rung; true if the last one has worked after all.
     async fn is_back_late(&mut self, key: &str) -> Result<bool, JobError> {
         let (machine, Some(last)) = (self.machine, &self.last) else { return Ok(false) };
         let look = async { Ok((poll_when_idle(machine).await?, machine.now_s())) };

@@ -11,7 +11,7 @@ use tiebeam_devices::act::{DeviceRequest, Power};
 use tiebeam_devices::firmware::update_task::Phase;
 use tiebeam_devices::firmware::write_outcome::{AGREEING_POLLS, LAG_POLLS, RunningVersion};
 
-/// The version and the BMC's last words; `None` if the machine stays without power.
+/// The version and the BMC's last message; `None` if the machine stays without power.
 type Read = Option<(RunningVersion, Option<String>)>;
 
 /// The image's version as the machine says it.

@@ -1,6 +1,6 @@
 //! Flashes one image on one target, as short requests with polls between them.
 //!
-//! The job looks `before`, has the BMC `write` the image, `restart`s what needs that, and has the
+//! The job runs `preflight`, has the BMC `write` the image, `restart`s what needs that, and has the
 //! version `confirm`ed. The `operation` is what these steps share.
 
 mod confirm;

@@ -28,7 +28,7 @@ pub struct Operation<'a> {
     /// The device.
     pub machine: &'a DeviceHandle<'a>,
     pub image: &'a Image,
-    /// The first look.
+    /// The first poll.
     pub before: Preflight,
     /// The task that the BMC named in its answer, which is certainly ours.
     pub task: Option<String>,
@@ -157,7 +157,7 @@ impl<'a> Operation<'a> {
         device
     }
 
-    /// The next look that the BMC answers.
+    /// The next poll that the BMC answers.
     pub async fn poll(&self) -> Result<FirmwareStatus, JobError> {
         let DeviceHandle { run, registry, call, device, .. } = self.machine;
         let wait = self.wait();

@@ -261,7 +261,7 @@ async fn take_down(operation: &mut Operation<'_>, sight: &MachineStatus) -> Resu
     }
 }
 
-/// A machine that was off only between two looks may be writing its flash now.
+/// A machine that was off only between two polls may be writing its flash now.
 async fn is_at_rest(operation: &Operation<'_>) -> Result<bool, JobError> {
     let seen = operation.poll().await?;
     Ok(seen.firmware.tasks.iter().all(|task| task.phase != Phase::Running))

@@ -19,7 +19,7 @@ use tiebeam_devices::firmware::write_outcome::{
 };
 
 const ATTEMPTS_MAX: u32 = 3;
-/// Answers of 503 that use no attempt. With three looks between them that is 18 minutes.
+/// Answers of 503 that use no attempt. With three polls between them that is 18 minutes.
 const UNAVAILABLE_MAX: u32 = 12;
 /// The longest `Retry-After` that is waited for.
 const RETRY_AFTER_MAX_S: u64 = 600;
