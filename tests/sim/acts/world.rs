@@ -195,11 +195,11 @@ impl stub::StubWorld for JobWorld {
     fn record(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
         let (world, key) = (self.clone(), key.to_owned());
         Box::pin(async move {
-            if world.recorded(&key).is_none() {
+            if World::recorded(&world, &key).is_none() {
                 let recorded = RecordedValue { job: world.job, key: key.clone(), value };
                 world.clone().put(Body::Recorded(recorded)).await?;
             }
-            Ok(world.recorded(&key).unwrap())
+            Ok(World::recorded(&world, &key).unwrap())
         })
     }
 }

@@ -61,7 +61,8 @@ pub fn of_node(engine: &Engine, from: Time, to: Time) -> Bundle {
             "voter": member.voter,
             "joining": member.joining,
             "online": engine.cluster.is_online(member.raft_id),
-            "heard_ms": engine.cluster.since_last_contact(member.raft_id).map(|ago| ago.as_millis()),
+            "heard_ms": engine.cluster.since_last_contact(member.raft_id)
+                .map(|ago| ago.as_millis()),
             "report": engine.cluster.report_of(member.raft_id).map(|report| format!("{report:?}")),
         })).collect::<Vec<_>>(),
         "running": state.running.iter().collect::<Vec<_>>(),

@@ -87,13 +87,9 @@ fn certificate_ends(engine: &Engine) -> impl Iterator<Item = (&'static str, &'st
 
 fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let state = engine.applied.state();
-    let (free, all) = engine.space.bytes();
-    let (history_records, _) = engine.history_thread.lag();
-    let job_files_lag = engine.job_files.lag.load(Ordering::Relaxed);
-    let skipped = engine.job_files.skipped.load(Ordering::Relaxed);
     let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     let online = state.members.values().filter(|member| engine.cluster.is_online(member.raft_id));
-    vec![
+    [
         ("applied_index", "Log index applied here", state.applied),
         ("term", "Newest raft term known here", engine.role.borrow().term),
         ("is_master", "Whether this node is the master", u64::from(engine.is_master())),
@@ -115,6 +111,21 @@ fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         ("waiting_calls", "Calls that wait for a job", count(engine.waiting.count())),
         ("request_ids", "Idempotency keys kept", count(state.requests.len())),
         ("request_ids_dropped_early", "Keys dropped before 24 h", state.requests.dropped_early),
+        ("uptime_seconds", "Seconds since the daemon started", engine.started.elapsed().as_secs()),
+    ]
+    .into_iter()
+    .chain(storage_gauges(engine))
+    .collect()
+}
+
+fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
+    let state = engine.applied.state();
+    let (free, all) = engine.space.bytes();
+    let (history_records, _) = engine.history_thread.lag();
+    let job_files_lag = engine.job_files.lag.load(Ordering::Relaxed);
+    let skipped = engine.job_files.skipped.load(Ordering::Relaxed);
+    let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
+    vec![
         ("chain_index", "Newest record of the history", state.chain.index),
         ("history_floor", "Oldest record that the cluster keeps", state.chain.floor_index),
         ("history_reads_from", "Oldest record of a read that is kept", state.chain.reads_below),
@@ -160,6 +171,5 @@ fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         ("disk_free_bytes", "Free bytes below the data folder", free),
         ("disk_reserve_bytes", "Bytes that the reserve file holds", engine.space.reserve_bytes()),
         ("disk_bytes", "All bytes below the data folder", all),
-        ("uptime_seconds", "Seconds since the daemon started", engine.started.elapsed().as_secs()),
     ]
 }
