@@ -145,8 +145,7 @@ fn adapted(delta: u32, count: u32, first: bool) -> u32 {
     bias + 36 * delta / (delta + 38)
 }
 
-/// Text from outside, cut and without control characters, for a message; nor has it what stands
-/// before the host, which may be a login.
+/// Shortens foreign text for a message. It drops control characters, and any login before the host.
 fn shown(text: &str) -> String {
     let text = text.rsplit_once('@').map_or(text, |(_, host)| host);
     text.chars().filter(|c| !c.is_control()).take(200).collect()

@@ -143,7 +143,7 @@ impl Caller {
     }
 
     /// Asks the master who the members are, so that this client survives the loss of all that it
-    /// was given. The read leaves no record, and its failure is nobody's concern.
+    /// was given. The read leaves no record, and a failure is ignored.
     async fn learn(&self) {
         let Some(master) = self.roster.master() else { return };
         let call = Call {

@@ -136,7 +136,7 @@ impl EventStream {
     /// counts for some minutes more.
     pub async fn close(self) {
         if let Some(subscription) = self.subscription {
-            // Whoever does not know it any more has ended it.
+            // A node that no longer knows the subscription has already ended it.
             let _ = self.client.call("unsubscribe", json!([subscription]), true).await;
         }
     }
@@ -186,7 +186,7 @@ impl EventStream {
         }
         match self.filter.since {
             Some(_) => Ok(()),
-            // Nobody can tell what came in between.
+            // Events may have been missed meanwhile.
             None => Err(Error::EventGap { from: "now".to_owned() }),
         }
     }

@@ -77,7 +77,7 @@ impl Roster {
         self.learns && due
     }
 
-    /// Takes the addresses in a result of `node_list`; what is none is left out.
+    /// Takes the addresses from a result of `node_list`, and skips invalid ones.
     pub(crate) fn learn(&self, result: &Value) {
         let nodes = result["result_output"].as_object();
         let addresses =

@@ -241,7 +241,7 @@ impl Check {
             hashes: (hash(&link.previous), hash(&link.this)),
             matched: false,
             digest: (!proof::is_tombstone(&parsed.record)).then(|| proof::digest(&form)),
-            // Whoever writes this field writes the second chain.
+            // A version that writes `log` also writes the second chain.
             proven: (is_erased || !parsed.record["log"].is_null(), false),
         };
         if let Some(other) = self.files.insert(link.index, filed) {

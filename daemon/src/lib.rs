@@ -1,4 +1,5 @@
-//! Tiebeam's daemon: the shell around the pure core. Everything that touches the outside is here.
+//! Tiebeam's daemon: the I/O layer around the pure crates. Everything that touches the outside is
+//! here.
 //!
 //! `docs/architecture.md` beside this crate is the map: one request, file by file.
 

@@ -156,9 +156,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// The allocator keeps freed memory for a while unless it is told not to, and it is told by the
-/// environment, when a process begins: so the daemon begins again, once. An idle node needs less
-/// memory then, and under load nothing is lost.
+/// Re-executes the daemon once, with the environment variable that makes the allocator return freed
+/// memory at once. The allocator reads it only at process start. An idle node then needs less
+/// memory, and a loaded one is no slower.
 fn give_memory_back() {
     use std::os::unix::process::CommandExt;
     const DELAY: &str = "MIMALLOC_PURGE_DELAY";

@@ -43,7 +43,7 @@ pub enum Outcome {
     Timeout,
     /// A value that the job read was changed meanwhile.
     Conflict,
-    /// Whether it took effect cannot be told; the record says what is known.
+    /// It is unknown whether the job took effect. The record has the evidence.
     Indeterminate,
 }
 

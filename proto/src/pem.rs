@@ -2,7 +2,7 @@
 //!
 //! Windows' programs put a byte order mark in front of the first certificate, or write UTF-16;
 //! `cat` joins two files of which the first has no line end. The parser passes over such a
-//! certificate without a word; OpenSSL reads it, so other clients do.
+//! certificate silently; OpenSSL reads it, so other clients do.
 
 /// The text of a PEM file with every `-----BEGIN` at the start of a line.
 pub fn text(bytes: &[u8]) -> String {

@@ -164,7 +164,7 @@ pub struct CommandRecord {
     /// Exit status, or minus the signal that ended it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<i32>,
-    /// Whether `output` is not the whole.
+    /// Whether `output` is truncated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
 }
@@ -254,7 +254,7 @@ pub struct JobRecord {
     /// Its commands, in the order of their start.
     #[serde(default)]
     pub commands: Vec<Arc<CommandRecord>>,
-    /// [`FORMAT`].
+    /// The format number, [`FORMAT`] in new records.
     pub format: u32,
     /// The id, `<node id>.<sequence>`.
     pub job: Arc<str>,
@@ -316,9 +316,9 @@ pub struct AuditRecord {
     pub clock_offset_us: Option<i64>,
     /// The number of facts that this record stands for.
     pub count: u64,
-    /// [`FORMAT`].
+    /// The format number, [`FORMAT`] in new records.
     pub format: u32,
-    /// The entry of the raft log that told it.
+    /// The index of the raft entry that reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<u64>,
     /// The requested method, job or object.
@@ -340,16 +340,16 @@ pub struct EventRecord {
     /// For a node's own observation, the last raft index that it had applied then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// The node that told it.
+    /// The node that reported it.
     pub by: u32,
     /// By how many microseconds that node's clock was ahead of the master's, if that mattered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_us: Option<i64>,
     /// The event's name: `master`, `stopped`, `silent`, ….
     pub event: String,
-    /// [`FORMAT`].
+    /// The format number, [`FORMAT`] in new records.
     pub format: u32,
-    /// The entry of the raft log that told it.
+    /// The index of the raft entry that reported it.
     pub log: u64,
     /// The node that it is about; absent if it is about the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -357,13 +357,13 @@ pub struct EventRecord {
     /// Another node that has to do with it: of a new master, the one before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<u32>,
-    /// What tells it from others of its kind, for programs.
+    /// A machine-readable detail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// What else there is to say, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// When, by the clock of the node that told it.
+    /// The time, by the reporting node's clock.
     pub time: Time,
 }
 
@@ -375,7 +375,7 @@ pub struct AddendumRecord {
     /// The late result of a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<CommandRecord>,
-    /// [`FORMAT`].
+    /// The format number, [`FORMAT`] in new records.
     pub format: u32,
     /// What else is to be said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -387,7 +387,7 @@ pub struct AddendumRecord {
 /// The whole configuration at a revision. It follows the record of the job that made the revision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TreeRecord<C = Value> {
-    /// [`FORMAT`].
+    /// The format number, [`FORMAT`] in new records.
     pub format: u32,
     /// When the revision was committed.
     pub time: Time,
@@ -438,7 +438,7 @@ impl JobRecord {
         self.mode == Mode::DryRun && self.kind == Kind::Act
     }
 
-    /// Of a part: the id of its whole, and its key there.
+    /// For a child job, its parent's id and its key there.
     pub fn part_of(&self) -> Option<(&str, &str)> {
         let request = &self.request;
         request.request_id.as_ref().filter(|_| request.protocol == "internal")?.split_once('/')

@@ -26,7 +26,7 @@ use tiebeam_proto::nearest::nearest;
 
 /// The whole program: arguments in, exit status out.
 pub fn main() -> ExitCode {
-    // Two providers in one process would make rustls panic; whoever was first is fine.
+    // Installing a second provider would make rustls panic, so an existing one is kept.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let root = commands::root();
     let arguments = match argv::normalise(std::env::args_os(), &root) {

@@ -115,7 +115,7 @@ impl Job {
         self.commands.iter().any(|command| command.terms.counts)
     }
 
-    /// The key of this job among the parts of `whole`, if it is one of them.
+    /// The key of this job among the child jobs of `whole`, if it is one of them.
     pub fn child_key(&self, whole: &Job) -> Option<&str> {
         self.record.part_of().filter(|(id, _)| **id == *whole.record.job).map(|(_, key)| key)
     }
@@ -138,13 +138,13 @@ impl State {
             .or(doubt.map(|doubt| format!("job {} holds it in doubt; see lock_list", doubt.job)))
     }
 
-    /// The parts of a job that wait or run.
+    /// The child jobs of a job that wait or run.
     pub fn live_children(&self, whole: &str) -> impl Iterator<Item = &Arc<Job>> {
         let live = self.running.iter().chain(&self.waiting).map(|job| &self.jobs[job]);
         live.filter(move |job| job.record.part_of().is_some_and(|(id, _)| id == whole))
     }
 
-    /// Whether a job is a part whose whole has ended or is cancelled.
+    /// Whether this is a child job whose parent has ended or is cancelled.
     pub fn is_orphan(&self, job: &Job) -> bool {
         let whole = job.record.part_of().map(|(id, _)| self.live_job(id));
         whole.is_some_and(|live| {

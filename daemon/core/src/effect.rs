@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_proto::{Outcome, RpcError, Stage, time::Time};
 
-/// Something for the shell.
+/// A side effect for the daemon to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// A record is final: append it to the history.
@@ -64,13 +64,13 @@ pub enum EventBody {
     Node {
         /// The node.
         node: u32,
-        /// `added`, `joined`, `promoted`, `demoted` or `removed`; of what it told of itself,
+        /// `added`, `joined`, `promoted`, `demoted` or `removed`; for a status notice,
         /// `clock_suspect`, `clock_trusted` or `hand_edit`.
         change: Arc<str>,
         #[serde(skip_serializing_if = "Option::is_none")]
         detail: Option<Arc<str>>,
     },
-    /// The cluster as a whole went over to something.
+    /// A cluster-wide switch, such as a new feature level.
     Cluster {
         /// `feature_level` or `cluster_key`.
         change: Arc<str>,

@@ -83,7 +83,7 @@ pub enum CommandRefusal {
     Cancelled(String),
     /// Its deadline passed before the command began.
     Late(String),
-    /// Nobody can say what becomes of the command.
+    /// The command's result is unknown.
     Indeterminate(String),
 }
 

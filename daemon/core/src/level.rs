@@ -38,8 +38,8 @@ pub const NEXT: u32 = ACCOUNTS + 1;
 pub const SUPPORTED: u32 = if cfg!(feature = "next-level") { NEXT } else { NEXT - 1 };
 
 impl State {
-    /// The newest level that a member reported. Of one that never reported more, what is known is
-    /// that it follows this cluster.
+    /// The newest level that a member reported. Without a report it is the cluster's own level,
+    /// which the member follows.
     pub fn supported_by(&self, raft_id: u64) -> u32 {
         self.supported.get(&raft_id).copied().unwrap_or(self.feature_level)
     }
@@ -59,7 +59,7 @@ impl State {
     }
 }
 
-/// Checks `app` by the rule that stands for one of the next version.
+/// Validates `app` by a test rule that represents one of the next version.
 pub(crate) fn check_app(tree: &Tree, level: u32) -> Result<(), Violation> {
     if !cfg!(feature = "next-level") || level < NEXT {
         return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! [`State`] is what all nodes have in common; [`State::apply`] changes it, one raft entry
 //! ([`proposal::Proposal`]) at a time, and answers with an [`effect::ApplyResult`] for the proposer
-//! and [`effect::Effect`]s for the shell. Here are also the configuration tree, locks and
+//! and [`effect::Effect`]s for the daemon. Here are also the configuration tree, locks and
 //! scheduler, rights, idempotency keys and snapshots.
 //!
 //! What is deliberately absent: clocks, randomness, files, threads, async, hash maps, the

@@ -18,7 +18,7 @@ const SERVICES: &str = "services/";
 pub enum Access {
     /// Others may read it meanwhile.
     Read,
-    /// Nobody else may use it.
+    /// Exclusive access.
     Write,
 }
 

@@ -1,8 +1,8 @@
 //! Membership changes, roles and join tokens.
 //!
 //! A change of membership travels as the context of raft's own entry: the proposal there and the
-//! change of the group take effect together or not at all. Who may be added where is decided by
-//! jobs; what can be is decided here, in apply.
+//! change of the group take effect together or not at all. Jobs decide whether a change is wise,
+//! and apply decides whether it is possible.
 
 use crate::state::{Member, State};
 use serde::{Deserialize, Serialize};
@@ -136,8 +136,8 @@ impl MemberChange {
 
 /// Raft's name of a member: its node, and which of that node's memberships this one is.
 ///
-/// Raft relies on nobody's forgetting what he acknowledged. So a node that lost its log comes back
-/// with the next incarnation.
+/// Raft requires that a node never forgets what it acknowledged. So a node that lost its log
+/// returns with the next incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RaftId(pub u64);
 

@@ -1,12 +1,12 @@
 //! Status notices that a node sends without a job: a suspect wall clock, or a hand edit of the
 //! published file.
 //!
-//! A node may tell of no other one. What State keeps of it is only what keeps the same thing from
-//! being told twice, and what an administrator has accepted.
+//! A node reports only about itself. State stores just enough to drop repeated notices, and the
+//! clock offsets that an administrator accepted.
 
 use serde::{Deserialize, Serialize};
 
-/// Something that a node tells of itself.
+/// A node's report about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "notice", rename_all = "snake_case")]
 pub enum Notice {
@@ -16,7 +16,7 @@ pub enum Notice {
         node: u32,
         /// By how many seconds it is off; `None` if it agrees again.
         off_s: Option<i64>,
-        /// Whether it is right by itself: what `clock_accept` took as right ends with that.
+        /// Whether the clock is right without an offset. That ends an offset from `clock_accept`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         right: bool,
     },
@@ -61,7 +61,7 @@ impl Notice {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockNote {
-    /// By how many seconds the node told that it is off, while it is suspect.
+    /// The clock's reported offset in seconds, while it is suspect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspect_s: Option<i64>,
     /// By how many microseconds it was off when `clock_accept` took it as right.

@@ -442,7 +442,7 @@ pub struct Cancel {
     pub user: String,
     /// When.
     pub time: Time,
-    /// Nobody wants it: its deadline passed while it waited.
+    /// The job was not cancelled: its deadline passed while it waited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub late: bool,
 }

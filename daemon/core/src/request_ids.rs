@@ -55,10 +55,10 @@ impl RequestIds {
         }
     }
 
-    /// Whether a key that is not known is older than what is remembered, at this cluster time and
-    /// wall clock. When the last key that fell out was used is told by the wall clock of then, and
-    /// by the one of now less half the time since: the clocks of two masters differ. The earlier
-    /// one counts, for either clock may have been years ahead.
+    /// Whether an unknown key is older than the stored ones, and so may have been used. Two
+    /// estimates of the newest dropped key's time exist: the wall clock when it was used, and
+    /// today's wall clock less half the cluster time since, which allows for masters' clocks to
+    /// differ. The earlier one counts, because either clock may have been years ahead.
     pub fn is_expired(&self, key: &str, clock_us: u64, wall: Time) -> bool {
         let ago_ms = i64::try_from(clock_us.saturating_sub(self.floor_us) / 2000);
         let told_now_ms = (wall.0 / 1000).saturating_sub(ago_ms.unwrap_or(i64::MAX));

@@ -232,7 +232,7 @@ fn check_app(tree: &Tree, changes: &[Change]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks that a schema is a JSON Schema: what it says of secrets too, and without it.
+/// Checks that a schema is valid JSON Schema, and that its marks for secrets are valid.
 pub fn check_schema(at: &Path, schema: &Value) -> Result<(), Violation> {
     let checked = tiebeam_schema::check(schema);
     checked.and_then(|()| tiebeam_schema::check(&relax_secrets(schema))).map_err(invalid_schema(at))

@@ -135,8 +135,8 @@ impl ProofChain {
     }
 }
 
-/// A moment that State remembers, so that it can be told how old and how many the records of
-/// reads above it are.
+/// A checkpoint of time and count, from which State derives the age and number of the later records
+/// of reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadMark {
     /// Cluster time of that moment.

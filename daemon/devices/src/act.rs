@@ -24,7 +24,7 @@ pub const BACK_ON_S: u64 = 70;
 /// Seconds in which a request to a BMC or an outlet may begin.
 const BEGIN_S: u64 = 30;
 
-/// The order for one request.
+/// One request to a device, with everything that the probe needs for it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Act {
     /// The device.

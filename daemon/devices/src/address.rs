@@ -12,7 +12,7 @@ pub use tiebeam_inventory::name::is_word;
 /// Addresses that one discovery tries: a /20.
 pub const SWEPT_MAX: usize = 4096;
 
-/// A checked address. The host can be no option of a program and no word of a shell.
+/// A validated address. Its host cannot be mistaken for a program's option or for shell syntax.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Address {
     /// In lower case, IPv6 without brackets.

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::act::KEPT_MAX;
 use tiebeam_proto::RpcError;
 
-/// Fields that describe one machine, and so stand in no profile.
+/// Fields that describe a single machine, and so are not allowed in a profile.
 pub const OWN_FIELDS: [&str; 10] =
     ["also", "groups", "held", "host", "is", "labels", "node", "outlets", "pins", "profile"];
 

@@ -11,7 +11,7 @@ pub struct Hold {
     pub by: String,
     /// In that user's words.
     pub why: String,
-    /// The job whose parts alone may act.
+    /// The job that holds the device. Only its child jobs may act on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
     /// The steps that `device_return` undoes. Each is recorded before it is done.
@@ -57,7 +57,7 @@ impl Hold {
         if self.job.is_some() { self.over.as_deref() } else { Some(self) }
     }
 
-    /// Whether a job of this user may act, which may be a part of `whole`.
+    /// Whether a job of this user may act. `whole` is its parent job, if any.
     pub fn admits(&self, user: &str, whole: Option<&str>) -> bool {
         self.job.as_deref().map_or(self.by == user, |job| Some(job) == whole)
     }

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 pub struct DeviceCredential {
     /// The user's name.
     pub user: String,
-    /// Sealed until the member that looks or acts hands the order to its probe.
+    /// Encrypted until the acting node passes the request to its probe.
     pub secret: String,
     /// Whether the secret may be used for IPMI.
     pub ipmi: bool,
@@ -185,7 +185,8 @@ pub struct System {
     /// The task in which the BMC writes firmware; only for [`SurveyKind::Machine`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updating: Option<String>,
-    /// Whether the BMC has told its tasks, so that no `updating` means no update.
+    /// Whether the BMC's tasks were read. Only then does a missing `updating` prove that no update
+    /// runs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_told_tasks: bool,
     /// The maker's number of the model, in hex; only for [`SurveyKind::Firmware`], as are all

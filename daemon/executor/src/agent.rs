@@ -102,7 +102,7 @@ enum Stage {
     Fence,
     Stop,
     WaitForEnd,
-    /// It could not be started, and nobody may start it any more before that is told.
+    /// The start failed. The command must be fenced before that is reported.
     Settle(Box<CommandEnd>),
     Report(Box<CommandEnd>),
     Rest(Box<CommandEnd>),
@@ -179,7 +179,7 @@ impl<F: Faults> CommandTracker<F> {
         &self.id
     }
 
-    /// The epoch of the intent, or of whoever gave the command up.
+    /// The epoch of the intent, or of the master that gave the command up.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -256,7 +256,7 @@ impl<F: Faults> CommandTracker<F> {
                 }
                 Stage::Report(end)
             }
-            // A failed fence or stop was told to the operator; what the journal says still counts.
+            // A failed fence or stop is already logged, and the journal still decides the result.
             (Stage::Fence, _) => Stage::Stop,
             (Stage::Stop, _) => Stage::WaitForEnd,
             (Stage::WaitForEnd, ActionResult::Failed(_)) if self.command.is_none() => Stage::Later,

@@ -11,8 +11,8 @@ pub use tiebeam_core::job::CommandRefusal;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::record::CommandRecord;
 
-/// Pause before an intent, or the cancel of a part, that the log did not take is proposed again,
-/// in microseconds.
+/// Pause before an intent, or the cancel of a child job, that the log did not take is proposed
+/// again, in microseconds.
 const INTEND_AGAIN_US: u64 = 50_000;
 
 #[derive(Clone, Debug, PartialEq)]

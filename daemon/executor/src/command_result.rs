@@ -17,7 +17,7 @@ pub enum CommandResult {
     Cancelled,
     /// It did not run and never will on this node.
     Refused,
-    /// Whether or how it ran cannot be told.
+    /// It is unknown whether or how the command ran.
     Indeterminate,
 }
 
@@ -75,7 +75,7 @@ pub struct CommandEnd {
     pub output_bytes: u64,
     /// SHA-256 of the kept output in hex; absent if it printed nothing.
     pub output_sha256: Option<String>,
-    /// Whether `output` is not the whole.
+    /// Whether `output` is truncated.
     pub truncated: bool,
     /// Whether the kept output lies in `blobs/` under its digest.
     pub blob: bool,

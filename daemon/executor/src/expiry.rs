@@ -30,7 +30,7 @@ pub fn has_capacity(state: &State, node: u32) -> bool {
         < REQUESTS_MAX
 }
 
-/// Whether a job that is to stop still waits for a request, or for a part that acts.
+/// Whether a job that is being stopped still waits for a request, or for a child job that acts.
 pub fn is_at_work(state: &State, job: u64) -> bool {
     let Some(job) = state.jobs.get(&job) else { return false };
     let mut running = state.running.iter().map(|part| &state.jobs[part]);

@@ -14,11 +14,11 @@ pub enum SkippableStep {
     SendReads,
     /// A call travels with its request id.
     SendRequestId,
-    /// A request id stands for its call's parameters.
+    /// A request id is bound to a digest of its call's parameters.
     DigestCall,
     /// The agent reads the journal, so that it starts no command twice.
     ReadJournal,
-    /// A command that could not be started is fenced before that is told.
+    /// A command that could not be started is fenced before that is reported.
     FenceFirst,
     /// A command whose end nobody knows is reported as such.
     AdmitDoubt,

@@ -59,7 +59,7 @@ pub enum ProposalOutcome<'a> {
     TooBusy,
     /// This node is not the master: it took nothing, or what it took is known to be lost.
     NotMaster,
-    /// Nobody knows whether it takes effect.
+    /// It is unknown whether the proposal takes effect.
     Unknown,
 }
 
@@ -92,7 +92,7 @@ pub struct JobDriver<F = NoFaults> {
     executed: Time,
     deadline_us: u64,
     grace_us: u64,
-    /// When the function is not waited for any more, whoever was the master at the deadline.
+    /// The time after which the function is abandoned, the same on every master.
     last_us: u64,
     view: Arc<State>,
     attempts: u32,
@@ -188,7 +188,7 @@ impl<F: Faults> JobDriver<F> {
         self.ended(state, self.patience_us(), plan)
     }
 
-    /// The job's end, by what its function came to at this time of the monotonic clock.
+    /// The job's final plan, from its function's result at this monotonic time.
     pub fn ended(&self, state: &State, now_us: u64, mut plan: Plan) -> Plan {
         if self.faults.skips(SkippableStep::SendReads) {
             plan.reads.clear();
@@ -220,8 +220,8 @@ impl<F: Faults> JobDriver<F> {
             (None, None, Outcome::Failed | Outcome::Cancelled) if now_us >= self.deadline_us => {
                 StopReason::late()
             }
-            // Nobody cancelled it. A node that stopped a command of it did so because the deadline
-            // had passed by its clock; if none did, something else of it was cancelled.
+            // No user cancelled the job. Either a node stopped a command because the deadline had
+            // passed by its clock, or a command or child job was cancelled.
             (None, None, Outcome::Cancelled) if live.is_some_and(|job| job.was_stopped()) => {
                 StopReason::late()
             }
@@ -285,8 +285,8 @@ fn base_view(state: &Arc<State>, job: &Job) -> Arc<State> {
     }
 }
 
-/// The end of a job whose end is longer than an entry of the log may be: nothing of it took effect,
-/// so one that ended well failed, and what any other came to is left out.
+/// Replaces a plan that is too large for a log entry. Nothing of it took effect, so a success
+/// becomes a failure, and any other outcome loses its output.
 pub fn too_long(plan: Plan) -> Plan {
     let outcome = match plan.outcome {
         Outcome::Ok => Outcome::Failed,

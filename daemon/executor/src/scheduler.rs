@@ -25,9 +25,9 @@ const COMMITTED_MAX: usize = 4_096;
 pub struct SchedulerInput<'a> {
     /// This node's id.
     pub own: u32,
-    /// This node's leadership.
+    /// Whether this node leads, and in which term.
     pub leadership: Leadership,
-    /// The newest State that it shows.
+    /// The newest applied State.
     pub state: &'a State,
     /// Its monotonic clock, in microseconds.
     pub now_us: u64,

@@ -38,7 +38,7 @@ pub enum BodyError {
     /// It did not arrive in time.
     #[error("the body did not arrive in time")]
     Slow,
-    /// The client waits to be told to go on.
+    /// The client waits for `100 Continue`.
     #[error("the client waits for 100-continue")]
     Withheld,
     /// All bodies together are over their limit now.
@@ -81,7 +81,7 @@ pub async fn read(
     let mut charge = admission.body();
     let mut bytes = Vec::new();
     let reading = async {
-        // Over HTTP/1.1 reading tells it to go on; over HTTP/2 nothing does.
+        // Over HTTP/1.1 reading sends `100 Continue`. Over HTTP/2 nothing does.
         let mut next = match expects && parts.version == Version::HTTP_2 {
             true => tokio::time::timeout(WITHHELD_MAX, next_chunk(body))
                 .await

@@ -109,7 +109,7 @@ impl Context {
     ///
     /// # Errors
     ///
-    /// What the client is told.
+    /// The error for the client.
     pub async fn call(&self, method: &str, params: Params) -> Result<Value, RpcError> {
         if method == MULTICALL {
             self.multicall(&params).await

@@ -52,8 +52,8 @@ pub enum HandshakeError {
 }
 
 impl HandshakeError {
-    /// Whether the client showed a certificate that is not taken: its user looks for the reason
-    /// here, for TLS tells it to nobody.
+    /// Whether the client's certificate was refused. That is logged, because TLS gives the client
+    /// no reason.
     pub fn is_refused_certificate(&self) -> bool {
         let HandshakeError::Tls(error) = self else { return false };
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());

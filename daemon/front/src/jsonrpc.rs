@@ -39,8 +39,8 @@ pub struct BatchItem {
 pub struct Reply {
     /// The JSON text.
     pub json: Option<String>,
-    /// The error code, if every call ended with this one, also those that are not answered: what
-    /// was done must not be sent on to be done again.
+    /// The error code that all calls ended with, notifications included. A batch is redirected only
+    /// if none of its calls has run.
     pub every: Option<ErrorCode>,
 }
 

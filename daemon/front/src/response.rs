@@ -142,7 +142,7 @@ pub fn encoded(encoding: &str) -> HttpResponse {
     text(StatusCode::UNSUPPORTED_MEDIA_TYPE, line)
 }
 
-/// 417 for a client that waits for `100 Continue`, which HTTP/2 is not told here.
+/// 417 for a client that waits for `100 Continue` over HTTP/2, where this server cannot send it.
 pub fn expectation_failed() -> HttpResponse {
     let line = "100-continue is not known here over HTTP/2: send the body at once";
     text(StatusCode::EXPECTATION_FAILED, line)

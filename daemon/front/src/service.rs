@@ -128,7 +128,7 @@ pub enum LoginError {
     /// The user, the password, the token or the certificate is wrong, disabled or expired.
     #[error("the login is not valid")]
     Wrong,
-    /// It cannot be told now: there is no master, or this node cannot serve. 503.
+    /// The login cannot be checked now: there is no master, or this node cannot serve. 503.
     #[error("the login cannot be verified now")]
     NoMaster,
 }
@@ -143,7 +143,7 @@ pub enum Routing {
         /// Its address as `host:port`, IPv6 in brackets: it is put into `Location` as it is.
         address: String,
     },
-    /// Nobody, as far as this node knows.
+    /// This node knows no master.
     NoMaster,
 }
 
@@ -264,7 +264,7 @@ pub trait Service: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// What the client is told. `NoMaster` promises that nothing of the call was proposed: a call
+    /// The error for the client. `NoMaster` promises that nothing of the call was proposed: a call
     /// over HTTP is then answered with 302 or 503. `LoginRequired` of `user_login` is answered with
     /// 401.
     fn call(

@@ -1,7 +1,7 @@
 //! The unix socket: the same API without TLS, for processes of this machine.
 //!
-//! The kernel says who is at the other end; what that means is for the login. This module makes
-//! the socket file with its mode, takes it away again, and accepts.
+//! The kernel names the peer's user, and the login decides its rights. This module creates the
+//! socket file with its mode, accepts connections, and removes the file.
 
 use super::Shared;
 use super::connection::{Connection, Peer, Role, Version, serve};

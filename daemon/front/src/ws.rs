@@ -105,7 +105,7 @@ enum IncomingFrame {
 }
 
 enum CloseReason {
-    /// The daemon drains: what was read is answered.
+    /// The daemon shuts down. Calls that were already read are answered.
     Drained,
     /// The login was revoked, or a message was too large: closed as soon as calls have answered.
     Refused,

@@ -113,7 +113,7 @@ pub(super) fn void_orphan(place: &CommandDir) -> Result<(), HostError> {
     }
 }
 
-/// The end as it is reported: with the excerpt, and the output where it belongs.
+/// Builds the command's result with an excerpt of its output. A long output becomes a blob.
 fn report(
     inner: &Inner,
     place: &CommandDir,

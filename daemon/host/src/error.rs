@@ -54,7 +54,7 @@ pub enum HostError {
         /// The reason for giving the command up.
         why: String,
     },
-    /// Whether the command ran cannot be told.
+    /// It is unknown whether the command ran.
     #[error("command {key} of job {job} may have run: {evidence}")]
     Unknown {
         /// The job.

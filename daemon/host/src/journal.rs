@@ -108,7 +108,7 @@ impl CommandDir {
 pub struct Journal {
     file: File,
     path: PathBuf,
-    /// Length of the whole lines; what lies behind was torn.
+    /// The length of the complete lines. Anything after them is a torn write.
     whole: u64,
     pub summary: JournalSummary,
 }
@@ -135,7 +135,7 @@ impl Journal {
     pub fn append(&mut self, line: JournalLine) -> Result<(), HostError> {
         self.write(&line).map_err(HostError::file("append to", &self.path))?;
         if let Err(error) = self.sync() {
-            // Whoever reads it later would take it for durable.
+            // Remove the unsynced line, which a later reader would take for durable.
             let _ = self.file.set_len(self.whole);
             return Err(error);
         }

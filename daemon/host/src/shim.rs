@@ -506,7 +506,7 @@ fn write_end(place: &CommandDir, end: EndLine) {
         Journal::lock(place)?.append(JournalLine::Ended(Box::new(end.clone())))
     };
     while let Err(error) = append() {
-        // Whoever removed the folder does not wait for the end.
+        // If the directory was removed, no process waits for the result.
         let is_gone = !place.folder.exists();
         if is_gone || begun.elapsed() >= APPEND_TRIED_FOR {
             let _ = writeln!(io::stderr(), "{}", error.chain());

@@ -135,8 +135,8 @@ fn spawn(inner: &Inner, place: &CommandDir, nonce: &str) -> Result<Child, HostEr
     command.spawn().map_err(|source| HostError::Spawn { program: inner.shim.clone(), source })
 }
 
-/// Collects the shim's exit status when it ends, so that it does not stay a zombie. Its end is
-/// settled by whoever asks for it.
+/// Reaps the shim when it ends, so that no zombie remains. The command's result is read from the
+/// journal later.
 fn collect(inner: &Arc<Inner>, mut child: Child) {
     inner.shims.fetch_add(1, Ordering::Relaxed);
     let inner = Arc::clone(inner);

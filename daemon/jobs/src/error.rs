@@ -24,7 +24,7 @@ pub enum JobError {
     /// Its deadline passed and nothing of it runs any more.
     #[error("{0}")]
     Timeout(String),
-    /// Whether it took effect cannot be told.
+    /// It is unknown whether the job took effect.
     #[error("{0}")]
     Indeterminate(String),
     /// A command's node was offline all the time that it was waited for: nothing began there.

@@ -1,7 +1,7 @@
 //! Names of jobs that a later version brings: refused by name, never taken for a mistyped one.
 //!
-//! Nobody may give them to a job of another meaning meanwhile. They are in no listing and have no
-//! help; whoever looks up a job asks here before saying that there is none.
+//! These names must not get another meaning meanwhile. They are in no listing and have no help. A
+//! lookup checks them before it reports an unknown job.
 
 use tiebeam_proto::RpcError;
 

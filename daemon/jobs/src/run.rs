@@ -93,7 +93,7 @@ impl Run {
         JobError::to_stop(&*self.world().own_job()?, self.world().clock().clock_us())
     }
 
-    /// Tells that so many of `count` things are done.
+    /// Reports that `done` of `count` items are finished.
     pub fn progress(&self, done: usize, count: usize, text: &str) {
         self.world().progress(u8::try_from(done * 100 / count.max(1)).unwrap_or(100), text);
     }
@@ -110,7 +110,7 @@ impl Run {
         Ok(())
     }
 
-    /// Runs a part without which this job is declined.
+    /// Runs a child job. If it fails, this job is declined.
     pub async fn run_required_child(&self, part: ChildJob) -> Result<(), JobError> {
         let record = self.world().run_child(part).await?;
         let why = || JobError::Declined(record.result.result_desc.clone().unwrap_or_default());
@@ -203,8 +203,8 @@ impl Run {
         }
     }
 
-    /// The State that the run is made against; what is looked at here is not remembered as read,
-    /// so a job that changes something looks at the configuration through [`Run::get`].
+    /// The State on which the run is based. Reads through it are not recorded, so a job that writes
+    /// must read through [`Run::get`].
     pub fn state(&self) -> Arc<State> {
         self.draft().state().clone()
     }
@@ -325,8 +325,8 @@ impl Run {
         serde_json::from_value(value).map_err(unreadable)
     }
 
-    /// A function that ended by itself has asked for all that earlier runs of it recorded; if not,
-    /// it is another function now, and what it came to says nothing of what was done.
+    /// Checks that a function which ended by itself requested every command that earlier runs
+    /// recorded. If not, its code has changed, and its result does not describe what was done.
     fn is_the_same(&self) -> Result<(), JobError> {
         match self.shared.world.unreplayed_command(&self.asked()) {
             None => Ok(()),
@@ -336,7 +336,7 @@ impl Run {
         }
     }
 
-    /// The plan that the run came to. `dry_run` keeps the diff and drops the changes.
+    /// The run's plan. `dry_run` keeps the diff and drops the writes.
     pub fn into_plan(self, result: Result<Value, JobError>, dry_run: bool) -> Plan {
         let ended = result.as_ref().map_or_else(JobError::outcome, |_| Outcome::Ok);
         let result = match ended {

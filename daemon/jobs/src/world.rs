@@ -154,7 +154,7 @@ pub struct ChildJob {
     pub job: &'static str,
     /// Its parameters.
     pub params: Params,
-    /// Unique within the job that it is a part of, never a running number.
+    /// Unique within the parent job, and never a running number.
     pub key: String,
     /// Seconds that it may take.
     pub deadline_s: u64,
@@ -163,9 +163,10 @@ pub struct ChildJob {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChildOptions {
-    /// Whether the part outlives a whole that is to stop. The whole then gets the record so far.
+    /// Whether the child continues when its parent is stopped. The parent then gets the record so
+    /// far.
     pub goes_on: bool,
-    /// The permits that the part inherits.
+    /// The permits that the child job inherits.
     pub permits: Vec<u64>,
     /// The permit of which an earlier part has used this device's use.
     pub paid: Option<u64>,
@@ -238,15 +239,15 @@ pub trait World: Send + Sync {
     /// # Errors
     /// It cannot be recorded any more: whatever this run comes to is lost.
     fn record(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>>;
-    /// Runs a part for the same caller and waits for its end: its record. It is started once by its
-    /// key, however often this job runs again. If this job is cancelled or its deadline passes, the
-    /// part is cancelled and the next one is not started.
+    /// Runs a child job for the same caller and waits for its end: its record. It is started once
+    /// by its key, however often this job runs again. If this job is cancelled or its deadline
+    /// passes, the child is cancelled and the next one is not started.
     ///
     /// # Errors
     /// It made no job.
     fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
-    /// The newest State, for jobs that wait for something: what a job decides comes from the State
-    /// that it was given.
+    /// The newest State, for jobs that wait. A job's decisions must come from the State that it was
+    /// given.
     fn latest_state(&self) -> Arc<State>;
     /// The node that was the master when the job was submitted.
     fn submitted_to(&self) -> u32;
@@ -342,10 +343,9 @@ pub trait Cluster: Send + Sync {
     /// Whether a member has applied nearly everything, so that its promotion will not slow the
     /// others.
     fn caught_up(&self, node: u32) -> bool;
-    /// Hands leadership to the first of these members that takes it, or, if none is named, to the
-    /// voter that is furthest. The error says why nobody took it; without one this node leads no
-    /// more, the job goes on on the new master from its start, and whatever this run comes to is
-    /// lost.
+    /// Transfers leadership to the first of these members that accepts, or to the most advanced
+    /// voter if none is named. After a success the job starts again on the new master, and this
+    /// run's result is discarded.
     fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>>;
     /// Gathers what helps to find a fault into one archive, without secrets.
     fn collect_debug(

@@ -1,9 +1,9 @@
 //! Log compaction. A prefix may be dropped once an older snapshot covers it and a majority of
 //! voters has its records on disk.
 //!
-//! Pure bookkeeping; a shell tells of its snapshots and of what members said, and asks. Nothing
-//! here touches a log. A member that is away does not hold the others up as long as a majority is
-//! there; without one nothing is committed, so nothing grows either.
+//! This is pure bookkeeping: the daemon reports its snapshots and the members' durable ranges.
+//! Nothing here touches a log. A member that is away does not hold the others up as long as a
+//! majority is there; without one nothing is committed, so nothing grows either.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,8 +1,8 @@
 //! The contents of the log: positions, entries, the hard state, and batches that are persisted
 //! together.
 //!
-//! Plain values without behaviour, shared by the node, the log and the shells. Payloads are opaque
-//! bytes here; what they mean is known above this crate.
+//! Plain values without behaviour, shared by the node, the log and their drivers. Payloads are
+//! opaque bytes here; what they mean is known above this crate.
 
 use bytes::Bytes;
 

@@ -9,7 +9,7 @@
 
 pub mod mem;
 
-/// All crash points, in the order in which a group passes them. The shells call those from
+/// All crash points, in the order in which a group passes them. The drivers call those from
 /// `persist.before` on, the log and the snapshots their own; a test stops a node at every one.
 pub const CRASH_POINTS: [&str; 16] = [
     "persist.before",

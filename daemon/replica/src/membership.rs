@@ -48,7 +48,7 @@ pub enum ChangeError {
     /// The members would be the same.
     #[error("the change changes nothing")]
     Nothing,
-    /// Zero is nobody's raft id.
+    /// Zero is not a valid raft id.
     #[error("0 is not a raft id")]
     InvalidId,
     /// The entry's payload is not a single change.

@@ -129,8 +129,8 @@ impl<D: Disk> Drop for SnapshotWriter<D> {
 }
 
 impl<D: Disk> SnapshotWriter<D> {
-    /// Begins a snapshot in `folder`, which is made if need be. It is the only one there that is
-    /// being written: what a stop left of others goes.
+    /// Begins a snapshot in `folder`, which is created if need be. Leftovers of interrupted
+    /// snapshots are deleted.
     pub fn begin(mut disk: D, folder: &str, meta: SnapshotMeta) -> Result<Self, SnapshotError> {
         let temporary = format!("{folder}/writing-{:020}", meta.mark.index);
         let failed = |source| SnapshotError::Write { path: temporary.clone(), source };

@@ -65,7 +65,7 @@ pub enum DriveError {
     /// The node could not be made.
     #[error("the node could not be made")]
     Node(#[source] NodeError),
-    /// The log failed. The node has been told and acknowledges nothing any more.
+    /// The log failed. The node knows, and acknowledges nothing any more.
     #[error("the log failed")]
     Log(#[source] LogError),
     /// A snapshot failed.

@@ -141,8 +141,8 @@ impl AuditBuffer {
         objects.len() >= OBJECTS_MAX && !objects.contains(&object)
     }
 
-    /// The failed logins that are counted and not yet told, if a login is the first to follow them.
-    /// That is so once in 10 s, so that alternating the two floods nothing.
+    /// Takes the counted login failures that precede a successful login. That happens at most once
+    /// in 10 s, so that alternating the two cannot flood the history.
     pub fn end_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
         if self.open.is_empty() {
             return None;

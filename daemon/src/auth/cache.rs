@@ -38,7 +38,7 @@ pub enum VerifyResult {
     Right,
     /// They are not.
     Wrong,
-    /// Nobody had the time to find out.
+    /// The verification was refused for lack of capacity.
     Busy,
 }
 
@@ -156,8 +156,8 @@ impl Drop for Landing<'_> {
     fn drop(&mut self) {
         let mut inner = self.cache.lock();
         let ours = inner.flights.get(&self.key).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));
-        // Two hold the cell: the table and this call. Whoever is last clears the table; no later
-        // call may join a verification that has ended.
+        // The table and this call each hold the cell. The last caller clears the entry, so that no
+        // later call joins a finished verification.
         if ours && (self.cell.initialized() || Arc::strong_count(&self.cell) == 2) {
             inner.flights.remove(&self.key);
         }

@@ -180,8 +180,8 @@ impl Authenticator {
         login
     }
 
-    /// Whoever is let in must not be forgotten with this process. A disk that hangs must not keep
-    /// out the person who comes to repair it.
+    /// Waits until the login's audit record is on disk, so that a crash cannot lose it. The wait
+    /// has a timeout, because a hung disk must not lock out the person who repairs it.
     async fn until_noted(&self) {
         let _ = tokio::time::timeout(NOTED_WAIT, self.observations.settled()).await;
     }
@@ -206,7 +206,7 @@ impl Authenticator {
     ) -> Result<Login, Denied> {
         let began = Instant::now();
         let network = Network::of(source);
-        // A name that cannot be one is nobody's; it is not kept anywhere.
+        // An invalid user name is not stored, because it may be a password.
         let user = if is_user_name(typed) { typed } else { "" };
         let account = self.users.account(user);
         let revision = account.as_ref().map_or(0, |account| account.credential_revision);
@@ -250,8 +250,8 @@ impl Authenticator {
         Ok(Login { rehash: rehash.map(Secret::new), ..known(account, AuthMethod::Basic) })
     }
 
-    /// Whether this is the first login after failed ones. Then the failures are told at once, and
-    /// the login gets a record of its own: it may be a guess that was right.
+    /// Whether this is the first login after failed ones. Then the failures are recorded at once,
+    /// and the login gets a record of its own: it may be a guess that was right.
     fn end_failures(&self, user: &str, source: &str) -> bool {
         let Some(failures) = lock(&self.failures).end_failures(user, source) else { return false };
         self.keep(failures);
@@ -340,7 +340,7 @@ impl Authenticator {
         let (os_name, names) = (self.os_name, Arc::clone(&self.names));
         let look = async move {
             let turn = names.acquire_owned().await.ok()?;
-            // The turn goes with the work, which goes on when nobody waits for it any more.
+            // The permit moves into the task, which continues even if the caller stops waiting.
             let work = move || {
                 let name = os_name(uid);
                 drop(turn);

@@ -143,8 +143,8 @@ impl Passwords {
     }
 }
 
-/// Runs the work on a blocking thread. The turn goes with it: a caller who hangs up does not end
-/// the work, so he must not give the turn back either.
+/// Runs the work on a blocking thread. The permit moves with it, because the work continues if the
+/// caller hangs up.
 async fn blocking<T: Send + 'static>(
     turn: OwnedSemaphorePermit,
     work: impl FnOnce() -> T + Send + 'static,

@@ -26,7 +26,7 @@ const DELAYS: [Duration; 4] = [
 ];
 /// Verifications under way at once for one user and source; calls with the same password are one.
 const ATTEMPTS_PER_PAIR: u32 = 4;
-/// Verifications under way at once for one source, whoever the user: others must have a turn.
+/// Concurrent verifications for one source, across all users, so that other sources get their turn.
 const ATTEMPTS_PER_SOURCE: u32 = 16;
 
 /// A network: what counts as one source.

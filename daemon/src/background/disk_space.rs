@@ -21,7 +21,7 @@ pub async fn watch(engine: Arc<Engine>) {
             engine.proposer.take_snapshot();
         }
         if given_back {
-            // Whoever has room should be the master.
+            // A node with free disk space should be the master.
             engine.proposer.transfer(None);
         }
         tokio::select! {

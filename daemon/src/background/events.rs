@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_SOON: Duration = Duration::from_millis(2);
 /// The interval at which this run records that it is alive.
 const TOUCH_EVERY: Duration = Duration::from_secs(5);
-/// A problem that lasts so long is told.
+/// A problem is recorded once it has lasted this long.
 const PROBLEM_AFTER: Duration = Duration::from_secs(10);
 /// Without it for so long it is solved.
 const SOLVED_AFTER: Duration = Duration::from_secs(60);
@@ -91,7 +91,7 @@ struct Trouble {
 struct Troubles(BTreeMap<&'static str, Trouble>);
 
 impl Troubles {
-    /// Compares what there is now with what was there before; gives what is to be told.
+    /// Compares the present problems with the earlier ones, and returns the events to record.
     fn look(&mut self, now: Instant, problems: Vec<Problem>) -> Vec<ObservedEvent> {
         let mut seen = Vec::new();
         let mut told = |event: &str, key: &str, text: &str| {
@@ -109,7 +109,7 @@ impl Troubles {
             }
         }
         self.0.retain(|key, trouble| {
-            // One that was never told is forgotten at once.
+            // A problem that was never recorded is dropped at once.
             let is_over =
                 now > trouble.last && (!trouble.is_reported || now - trouble.last >= SOLVED_AFTER);
             if is_over && trouble.is_reported {

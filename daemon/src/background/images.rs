@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 pub const PIECE_BYTES: u64 = 4 << 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Two hundred parts ask for the same file at the same moment.
+/// Two hundred child jobs may request the same file at once.
 static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Works on the depot, off the async threads.

@@ -29,9 +29,9 @@ struct Absence {
 /// This node's books.
 #[derive(Default)]
 pub struct LeadershipTracker {
-    /// The term whose beginning this node has told.
+    /// The term whose election this node has recorded.
     term: u64,
-    /// When this node saw that it had won an election which it has not told yet.
+    /// The time at which this node won an election that it has not recorded yet.
     elected: Option<Time>,
     /// The last entry that was applied at the look before: news since then came after that entry.
     after: u64,
@@ -77,7 +77,7 @@ impl LeadershipTracker {
         let is_master = role.leads && engine.is_master();
         let is_new = role.leads && self.term != role.term;
         self.elected = is_new.then(|| self.elected.unwrap_or_else(wall_now));
-        // Without a master nobody would tell of a member that comes back.
+        // Without a master, a member's return would not be recorded.
         if role.leader.is_none() || (role.leads && !is_master) {
             return;
         }

@@ -15,9 +15,8 @@ use tiebeam_core::proposal::Body;
 const TRIES: u32 = 60;
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Tells whether this node's wall clock is suspect, if that is not what State has, and once it is
-/// right by itself although State has what was accepted of it. It is looked at
-/// again and again, so what gets lost is told by the next look.
+/// Reports a change in whether this node's wall clock is suspect, and reports when an accepted
+/// offset has ended. It is polled, so a lost notice is repeated.
 pub async fn clock(engine: &Engine) {
     let (state, own) = (engine.applied.state(), engine.identity.node_id);
     let clocks = &engine.cluster.clocks;
@@ -33,7 +32,7 @@ pub async fn clock(engine: &Engine) {
     }
 }
 
-/// Tells of a hand edit, as often as it takes.
+/// Reports a hand edit, and retries until a master takes it.
 pub fn hand_edit(engine: &Arc<Engine>, revision: u64, kept: Option<String>, paths: Vec<String>) {
     let engine = engine.clone();
     let notice = Notice::HandEdit { node: engine.identity.node_id, revision, kept, paths };

@@ -1,7 +1,7 @@
 //! Sends this node's observations to the master, until its own State has them.
 //!
-//! What waits is in the file `notices` ([`crate::local::observation_spool`]), so a node that stops
-//! without a master tells it after its next start.
+//! Pending observations are in the file `notices` ([`crate::local::observation_spool`]), so a node
+//! that stops without a master reports them after its next start.
 
 use crate::engine::Engine;
 use crate::engine::propose::propose_via_master;
@@ -20,7 +20,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// Longest wait for an entry that is in the log to be applied here.
 const APPLY_WAIT: Duration = Duration::from_secs(5);
 
-/// Keeps an event that this node sees now, and tells it soon.
+/// Spools an event that this node observes now, and wakes the sender.
 pub fn event(engine: &Engine, seen: ObservedEvent) {
     event_after(engine, engine.applied.state().applied, seen);
 }

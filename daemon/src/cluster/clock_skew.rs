@@ -43,7 +43,7 @@ impl Clocks {
         }
     }
 
-    /// A member has just told its wall clock, in microseconds.
+    /// Records the wall clock that a member has just reported, in microseconds.
     pub fn note(&self, node: u32, theirs_us: i64) {
         lock(&self.begun_us).insert(node, theirs_us.saturating_sub(self.monotonic_us()));
     }

@@ -42,7 +42,7 @@ impl CommitWaiters {
             None => BTreeMap::new(),
         };
         for (_, tell) in std::mem::replace(&mut waiting.by_index, later) {
-            // Whoever gave up waiting has answered already.
+            // A waiter that timed out has already answered its caller.
             let _ = tell.send(());
         }
     }

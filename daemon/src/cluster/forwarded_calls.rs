@@ -20,8 +20,8 @@ pub struct ForwardedCallGuard<'a> {
 }
 
 impl ForwardedCalls {
-    /// Keeps the stop of a call while it runs. `None` if there are as many already as may wait on a
-    /// node, or if the member gave no number: that one goes on until its member gives it up.
+    /// Registers a call, so that its member can stop it. `None` if the limit is reached, or the
+    /// member sent no call number. Such a call runs until the member abandons it.
     pub fn begin(
         &self,
         member: u64,

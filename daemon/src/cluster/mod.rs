@@ -68,13 +68,13 @@ pub struct Cluster {
     commits: CommitWaiters,
     /// Calls that are answered once the members have applied what they propose.
     awaited: AtomicU64,
-    /// The newest index that a caller was told to be committed.
+    /// The newest index that was reported to a caller as committed.
     reported_committed: AtomicU64,
     /// The snapshot that this node is to fetch.
     pub orders: SnapshotOffers,
     /// Whether everything that was committed when this process started is applied.
     caught_up: AtomicBool,
-    /// Fires when a member told something that its master may have to act on.
+    /// Fires when a member's report may need the master's action.
     reported: Notify,
     /// The number of the cluster key that State names, if it is here; else 0.
     key: AtomicU64,
@@ -229,8 +229,8 @@ impl Cluster {
         self.role.borrow().leadership().is_master(&self.applied.state())
     }
 
-    /// The leader, if it was heard within one election timeout. A learner and a node that was
-    /// removed never campaign: what raft last told them of a leader stands for ever.
+    /// The leader, if it was heard within one election timeout. The check is needed because a
+    /// learner or a removed node never campaigns, so raft never clears its leader.
     pub fn leader(&self) -> Option<u64> {
         let leader = self.role.borrow().leader?;
         let is_member = self.applied.state().members.contains_key(&self.own());
@@ -324,8 +324,8 @@ impl Cluster {
         }
     }
 
-    /// Resolves when a member told something that its master may have to act on: that it is here,
-    /// its feature level, its key. What was told before the call counts, once.
+    /// Resolves when a member reports something that may need the master's action: its presence,
+    /// its feature level or its key. A report from before the call counts once.
     pub async fn reported(&self) {
         self.reported.notified().await;
     }
@@ -354,7 +354,7 @@ impl Cluster {
     }
 
     /// The index up to which nobody is awaited any more: every member that is online has applied
-    /// it, or a caller was told so because `commit_wait_ms` had passed.
+    /// it, or it was reported as committed because `commit_wait_ms` had passed.
     fn settled(&self) -> u64 {
         match self.applied_by_all() {
             0 => 0,
@@ -368,8 +368,8 @@ impl Cluster {
         commit_wait::applied_by_all(&self.applied.state(), self.own(), &self.member_view(term))
     }
 
-    /// Whether the change at `index` may be called committed now, and whoever asks is told the
-    /// same.
+    /// Whether the change at `index` counts as committed now. The answer then stays the same for
+    /// later callers.
     pub fn is_committed(&self, index: u64) -> bool {
         self.settled() >= index
     }
@@ -413,9 +413,9 @@ impl Cluster {
         }
     }
 
-    /// Tells every member that this node stops: whoever leads waits for it no longer. It is the
-    /// last report; an earlier version reads what it knows of it and waits as before. Every member
-    /// is told, because the next leader may not be known here yet.
+    /// Notifies the members that this node stops, so that the master no longer waits for it. All
+    /// are notified, because the next leader may be unknown here. An earlier version ignores the
+    /// flag, and waits as before.
     pub fn leave(&self, report: MemberReport) {
         let Some(peers) = self.peers.get() else { return };
         // The applied index counts only once this node has caught up after its start.
@@ -465,7 +465,7 @@ impl Cluster {
         let Some(peers) = self.peers.get() else { return };
         let frame = histories.encode();
         for member in self.others() {
-            // It is told again and again.
+            // A lost frame is harmless, because it is sent periodically.
             peers.send(member, FRAME_HISTORIES, frame.clone());
         }
     }

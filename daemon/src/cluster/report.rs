@@ -13,7 +13,7 @@ const FORMAT: u8 = 1;
 /// A member's report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberReport {
-    /// The term in which it was told.
+    /// The term of the report.
     pub term: u64,
     /// Applied index. What raft knows as applied is in the log there, and State may not show it
     /// yet.

@@ -1,6 +1,6 @@
 //! Decides which voters may lead, and ranks them as successors of the master.
 //!
-//! Rules over State and reports; `keeper` and whoever hands leadership over go by them.
+//! Pure rules over State and reports, which `reconcile` and every leadership transfer use.
 
 use super::{Cluster, MemberReport};
 use tiebeam_core::State;

@@ -27,7 +27,7 @@ pub struct Filter {
     kinds: BTreeSet<String>,
     /// The cursor behind which the events begin; `None` for now.
     pub since: Option<(u64, u32)>,
-    /// Whether events name the whole of their job, and a named job stands for its parts too.
+    /// Whether events name their job's parent, and a job in the filter includes its child jobs.
     pub parts: bool,
 }
 
@@ -167,7 +167,7 @@ pub fn cursor_text(cursor: (u64, u32)) -> String {
 pub struct SubscriberCursor {
     /// The last event.
     pub cursor: (u64, u32),
-    /// Words of progress that there were: those that passed before are told to nobody.
+    /// The number of progress updates so far. Earlier updates are not delivered.
     pub words: u64,
 }
 

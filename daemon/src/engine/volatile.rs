@@ -45,9 +45,8 @@ struct One {
 }
 
 impl VolatileResults {
-    /// No results, on this node, which began in this term. A node gives ids only while it leads, so
-    /// it begins in a later term after that: whoever asks for a result of before a restart must not
-    /// be given another one.
+    /// An empty table for a node that started in this term. Ids are issued only by a leader, so
+    /// each restart has a later term, and no id is reused.
     pub fn new(node: u32, term: u64) -> VolatileResults {
         let last = term.saturating_sub(1).saturating_mul(NUMBERS);
         VolatileResults {

@@ -242,8 +242,8 @@ pub fn read_certificate(data: &Path, name: &str) -> Result<String, CaError> {
     std::fs::read_to_string(&path).map_err(|source| CaError::Read { path, source })
 }
 
-/// Whether a certificate is due for renewal: two thirds of its life are over, or it has not begun:
-/// whoever signed it had a clock that was ahead, and no client takes it until then.
+/// Whether a certificate is due for renewal: two thirds of its life are over, or it is not valid
+/// yet because the signer's clock was ahead.
 pub fn is_renewal_due(certificate: &certificate::Summary, now: Time) -> bool {
     let (begin, end) = (certificate.not_before.0, certificate.not_after.0);
     let due = begin.saturating_add(end.saturating_sub(begin) / 3 * 2);

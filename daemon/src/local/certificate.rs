@@ -135,7 +135,8 @@ pub enum Holder {
     },
     /// A user; State knows whether there is one.
     User(String),
-    /// Nobody here: another cluster's, several at once, or no usable name.
+    /// No holder in this cluster: the certificate is another cluster's, names several, or has no
+    /// usable name.
     Nobody,
 }
 
@@ -369,7 +370,7 @@ fn check_chain(
         return Ok(());
     }
     if anchors.is_empty() {
-        // A single certificate that signed itself is its own anchor: whoever connects pins it.
+        // A single self-signed certificate is its own trust anchor, because clients pin it.
         let leaf = Summary::of(leaf)?;
         return match leaf.signed_itself() {
             true => Ok(()),

@@ -25,7 +25,7 @@ pub const INCARNATION_MAX: u32 = 0xffff;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
-    /// [`FORMAT`].
+    /// The format number, [`FORMAT`] in new files.
     pub format: u32,
     /// The cluster: 1 to 64 of `a-z 0-9 -`, made at `init`, for ever.
     pub cluster_id: String,

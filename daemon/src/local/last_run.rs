@@ -27,7 +27,7 @@ pub enum LastRun {
     Stopped,
     /// It could not go on, and why.
     Failed(String),
-    /// It ended without a word.
+    /// The process ended without recording a reason.
     Killed,
     /// The machine went down with it, or was restarted.
     Restarted,

@@ -56,8 +56,8 @@ pub fn recent(from: Time, to: Time) -> String {
 
 /// Standard error, with a memory. The formatter writes each line at once.
 ///
-/// A line that cannot be written (the disk of the log's file is full, nobody reads the pipe any
-/// more) is remembered only: told of an error, the formatter would panic in whoever logged.
+/// A writer that only remembers its errors, such as a full disk or a closed pipe. The formatter
+/// would otherwise panic in the thread that logs.
 struct Remembering<W>(W);
 
 impl<W: Write> Write for Remembering<W> {

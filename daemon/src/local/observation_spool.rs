@@ -1,11 +1,11 @@
 //! The file `notices`: a durable spool of observations that the cluster may not have yet.
 //!
-//! A row is appended and synced at once, so that a killed node tells it after its next start. It
+//! A row is appended and synced at once, so that a killed node reports it after its next start. It
 //! stays until the State of this node has it. Rows have numbers, and the file has a name made at
 //! random, by which State knows a row that comes twice ([`tiebeam_core::observation`]).
 //!
-//! A thread of its own writes: a disk that hangs or is full delays nobody here. What is not on disk
-//! is in memory all the same, and is told.
+//! A separate thread writes, so a hung or full disk delays no caller. Rows that are not on disk are
+//! still in memory, and are reported.
 
 use super::clock::wall_now;
 use super::keys::cluster::random;
@@ -80,15 +80,15 @@ impl ObservationSpool {
             let name = random::<8>().unwrap_or_default();
             (waiting.file, waiting.next) = (tiebeam_proto::canonical::hex(&name), 1);
         } else {
-            // On a full disk the last run told rows that it could not write. No run makes a row
-            // each microsecond, so the clock is above their numbers.
+            // On a full disk the last run may have reported rows that it could not write. The clock
+            // in microseconds is above their numbers, because no run makes a row each microsecond.
             waiting.next = waiting.next.max(wall_now().0.unsigned_abs());
         }
         let (writer, orders) = mpsc::channel();
         let failed = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&failed);
         let thread = std::thread::Builder::new().name("notices".to_owned());
-        // Without the thread everything stays in memory, and is told from there.
+        // Without the thread everything stays in memory, and is reported from there.
         let started = thread.spawn(move || write(&path, &orders, &flag));
         failed.store(started.is_err(), Ordering::Relaxed);
         let observations = ObservationSpool {

@@ -46,7 +46,7 @@ pub async fn run(engine: Arc<Engine>) {
         }
         tokio::select! {
             _ = due.changed() => {}
-            // Nobody tells that this node has caught up.
+            // Catching up sends no notification, so it is polled.
             () = tokio::time::sleep(POLL_AGAIN), if !caught_up => {}
             () = engine.stop.cancelled() => return,
         }

@@ -1,8 +1,7 @@
 //! Runs a child job and waits for it. Its key makes it start once, even across a failover.
 //!
-//! It is admitted like any call of the same user, so whoever lost a right meanwhile is refused.
-//! Its id is recorded in the whole; until that is in the log, its request id finds it. `world` asks
-//! for it.
+//! A child job is admitted like any call of the same user, so a right that was revoked meanwhile
+//! counts. Its id is recorded in the parent job. Until then its request id finds it.
 
 use super::submit;
 use crate::engine::Engine;
@@ -24,7 +23,7 @@ use tiebeam_proto::{ErrorCode, RpcError};
 /// Pause before a start that the log did not take is tried again.
 const START_AGAIN: Duration = Duration::from_millis(100);
 
-/// Runs a part of the job with this sequence number to its end.
+/// Runs a child job of the job with this sequence number to its end.
 ///
 /// # Errors
 /// The part made no job, or its job is to stop.
@@ -54,7 +53,7 @@ pub async fn run(
     }
 }
 
-/// Cancels the part, as often as it takes until that is in the log.
+/// Cancels the child job, and retries until the cancel is in the log.
 async fn cancel(engine: &Engine, sequence: u64, child: u64) {
     let user = format!("the job that it is a part of ({})", id_of(engine, sequence));
     let cancel = Cancel { job: child, user, time: engine.proposer.wall(), late: false };
@@ -73,7 +72,7 @@ fn id_of(engine: &Engine, sequence: u64) -> String {
     state.jobs.get(&sequence).map_or_else(String::new, |job| job.record.job.to_string())
 }
 
-/// The job that the part has, by what is recorded of it; else it is started, and that is recorded.
+/// The child job's recorded id. If there is none, the job is started and its id is recorded.
 async fn find_or_start(
     engine: &Arc<Engine>,
     sequence: u64,
@@ -90,7 +89,7 @@ async fn find_or_start(
     id.as_str().map(str::to_owned).ok_or_else(|| JobError::failed("the part's id is no text"))
 }
 
-/// Starts the part, or finds the job that it has: the request id is the same in every run.
+/// Starts the child job, or finds it by its request id, which is the same in every run.
 async fn start(engine: &Arc<Engine>, sequence: u64, part: ChildJob) -> Result<String, JobError> {
     let state = engine.applied.state();
     let whole = state.jobs.get(&sequence).ok_or_else(|| JobError::failed("the job has ended"))?;
@@ -146,7 +145,7 @@ fn reason_to_stop(engine: &Engine, sequence: u64) -> Option<JobError> {
     JobError::to_stop(engine.applied.state().jobs.get(&sequence)?, engine.applied.clock_us())
 }
 
-/// The caller's words in a job's reason, without the mark of a part.
+/// The caller's reason, without the prefix that marks a child job.
 fn own_reason(job: &JobRecord) -> Option<&str> {
     let reason = job.reason.as_deref()?;
     job.part_of()

@@ -22,8 +22,8 @@ use tokio::time::Instant;
 /// Pause between two looks whether a node is there.
 const POLL_AGAIN: Duration = Duration::from_millis(100);
 
-/// Runs a command of a live job: its intent first, then its end, whichever master saw it start.
-/// Once the job is given up, what is known of it is all that comes.
+/// Runs a command of a live job: it proposes the intent, and awaits the result. After the job is
+/// given up, it returns only what is already known.
 pub async fn run(
     engine: &Arc<Engine>,
     LiveJob { sequence, mut given_up, .. }: LiveJob,

@@ -8,7 +8,7 @@ use tiebeam_core::proposal::{Body, RecordedValue};
 use tiebeam_executor::command::{self, IntentOutcome};
 use tiebeam_jobs::JobError;
 
-/// Records a value for every later run of a live job; what was recorded first is what counts.
+/// Records a value for every later run of a live job. The first recorded value wins.
 ///
 /// # Errors
 /// The job has ended, or this node is not the master any more.

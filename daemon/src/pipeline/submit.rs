@@ -80,7 +80,7 @@ pub async fn start_job(
     start_admitted(engine, admit(engine, &Submitter::of(call)?, job, kwargs)?).await
 }
 
-/// Starts a part of a job (see [`tiebeam_jobs::world::ChildJob`]) for the job's user.
+/// Starts a child job of a job (see [`tiebeam_jobs::world::ChildJob`]) for the job's user.
 ///
 /// # Errors
 /// As [`start`].

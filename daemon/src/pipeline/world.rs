@@ -45,8 +45,8 @@ use tokio::task::JoinError;
 /// them waits for its committed stamp.
 const LOOK_BACK_MAX: u64 = 2 * TREE_EVERY;
 
-/// The turn of whoever looks through the whole history: that takes a thread for minutes, and logins
-/// wait for one of the same few.
+/// Allows one scan of the whole history at a time. Such a scan takes a blocking thread for minutes,
+/// and logins need the same few threads.
 static LONG_POLL: Semaphore = Semaphore::const_new(1);
 
 /// Scans of `what_happened` and `config_log` at once: half of the cores. Two at least, so that one
@@ -90,7 +90,7 @@ impl JobWorld {
         JobWorld { engine, facts }
     }
 
-    /// The job, if it may have commands and parts. A dry run of an act certainly does nothing,
+    /// The job, if it may have commands and child jobs. A dry run of an act certainly does nothing,
     /// whatever its function asks for.
     fn acting(&self) -> Result<LiveJob, JobError> {
         if self.own_job().is_some_and(|job| job.record.is_preview()) {
@@ -100,9 +100,8 @@ impl JobWorld {
         self.facts.live.clone().ok_or_else(none)
     }
 
-    /// Waits, but no longer than until the job is to stop: then there is `None`. The function
-    /// comes to its end by itself, and who cancelled it does not wait as long as commands may take
-    /// to stop.
+    /// Waits, or returns `None` once the job is being stopped. A cancel then need not wait for the
+    /// grace period of commands.
     fn unless_stopped<T: Send + 'static>(
         &self,
         wait: impl Future<Output = T> + Send + 'static,
@@ -518,8 +517,8 @@ impl JobWorld {
     }
 }
 
-/// Does long blocking work once it has a turn. The turn goes with the work, which goes
-/// on when nobody waits for it any more.
+/// Does long blocking work under a permit. The permit moves into the task, which continues even if
+/// the caller stops waiting.
 async fn in_turn<T: Send + 'static>(
     turns: &'static Semaphore,
     work: impl FnOnce() -> T + Send + 'static,

@@ -61,7 +61,7 @@ pub fn digest(data: &Path, at: Option<u64>) -> Result<(), CheckError> {
     Ok(())
 }
 
-/// One line for each thing, without a word about the node: lines of several nodes can be compared.
+/// One line for each item, without the node's name, so that several nodes' lines can be compared.
 fn lines(state: &State) -> String {
     format!(
         "applied {}\nstate {}\nrevision {} {}\nchain {} {}\n",

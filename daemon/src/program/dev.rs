@@ -184,8 +184,8 @@ fn address_of(asked: &Dev, id: u32) -> Result<SocketAddr, DevError> {
     }
 }
 
-/// `PATH` and, behind it, the folder of this program: who built `tiebeam` beside it and installed
-/// neither can use both.
+/// `PATH` followed by this program's directory, so that an uninstalled `tiebeam` beside it is
+/// found.
 fn path_with_own_programs() -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(own_folder());
@@ -385,7 +385,7 @@ impl Cluster {
             .env("TIEBEAM_USER", "admin")
             .env("TIEBEAM_PASSWORD_FILE", &self.password)
             .env("TIEBEAM_DEV", json_file);
-        // Whoever stops this process stops the command, and that ends with a status, too.
+        // A signal to this process stops the command, which still gives an exit status.
         let (status, _) = self.signals.run(shell, Some(Signal::SIGTERM))?;
         // As a shell says it of a command that a signal ended.
         let code = status.code().or(status.signal().map(|signal| 128 + signal));

@@ -96,7 +96,7 @@ pub enum RestoreError {
     /// State cannot be read.
     #[error("the State in the backup cannot be read")]
     State(#[source] StateError),
-    /// The parts are not of one index.
+    /// The backup's entries belong to different log indexes.
     #[error("the parts of the backup do not fit each other: {0}")]
     Unfit(&'static str),
     /// The node id was used up.

@@ -236,8 +236,8 @@ fn open_host(data: &Path, settings: &Settings) -> Result<(Host, Vec<RecoveredCom
     Ok((host, found))
 }
 
-/// Stops what was found running for jobs that are over: State does not ask how it ends, so nobody
-/// else looks at it, and what it works on may be another job's by now.
+/// Stops commands that still run for jobs that have ended. Nothing else tracks them, and their
+/// locks may belong to another job by now.
 async fn stop_forgotten(engine: Arc<Engine>, found: Vec<RecoveredCommand>) {
     while !engine.cluster.is_caught_up() {
         tokio::select! {

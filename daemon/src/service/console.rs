@@ -17,7 +17,7 @@ use tiebeamd_front::service::{
 };
 use zeroize::Zeroizing;
 
-/// A download stands in this member's memory.
+/// A download is held in this node's memory.
 const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
 
 /// The grant of a code whose maker is still logged in.

@@ -55,8 +55,8 @@ pub struct EventPage {
 /// Sections of the configuration that the daemon itself lives by.
 const OWN_SECTIONS: [&str; 6] = ["cluster", "groups", "nodes", "settings", "ssl", "users"];
 
-/// Whether two States are the same in what [`AppliedState::follow_cluster`] tells of. Sections are
-/// compared by pointer: what was not changed is shared.
+/// Whether two States are equal in the fields that [`AppliedState::follow_cluster`] watches.
+/// Sections are compared by pointer, because unchanged ones are shared.
 fn is_same_cluster(one: &State, other: &State) -> bool {
     let same_section = |name: &&str| match (one.config.at(&[name]), other.config.at(&[name])) {
         (Some(one), Some(other)) => Arc::ptr_eq(one, other),
@@ -123,7 +123,7 @@ impl AppliedState {
         }
     }
 
-    /// Tells that [`State::due`] may have something new.
+    /// Signals that [`State::due`] may have changed.
     pub fn notify_due(&self) {
         self.due.send_modify(|count| *count += 1);
         let runs = {
@@ -193,7 +193,7 @@ impl AppliedState {
     }
 
     /// Waits until the job has left State: from then on the history has its record, with its place
-    /// in the chain. One that changed the configuration is told of twice, at its end and when it
+    /// in the chain. One that changed the configuration is signalled twice, at its end and when it
     /// is committed.
     pub async fn job_archived(&self, sequence: u64) {
         while let Some(told) = self.next_word_of(sequence) {
@@ -202,7 +202,7 @@ impl AppliedState {
         }
     }
 
-    /// Resolves when the job is told of next; `None` if it is not live any more.
+    /// Resolves at the job's next notification; `None` if it is no longer live.
     fn next_word_of(&self, sequence: u64) -> Option<oneshot::Receiver<()>> {
         let mut waiters = lock(&self.job_waiters);
         if !self.state().jobs.contains_key(&sequence) {

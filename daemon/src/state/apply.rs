@@ -219,7 +219,7 @@ impl Applier {
     fn carry_out(&mut self, effect: Effect, gathered: &mut Gathered) {
         match effect {
             Effect::Archive(archived, record) => {
-                // Whoever sees the first record of the second chain must know that it is.
+                // Publish the start of the second chain before its first record becomes visible.
                 let proof = self.state.chain.proof;
                 self.history.set_proof(proof.first, proof.begin);
                 let taken = match record {
@@ -280,8 +280,8 @@ fn note_ends(event: &Event, gathered: &mut Gathered) {
     }
 }
 
-/// The waiter of this entry. One whose proposal was overtaken by another term is told that it is
-/// lost: it never took effect.
+/// Takes this entry's waiter. A waiter whose proposal was overwritten in another term learns that
+/// it never took effect.
 fn take_waiter(
     waiters: &mut VecDeque<Waiter>,
     entry: &Entry,

@@ -28,7 +28,7 @@ pub struct Metrics {
     pub replans: Counter,
     /// Edits of the published configuration by hand.
     pub hand_edits: Counter,
-    /// Syncs of the raft log, told by the log writer.
+    /// Syncs of the raft log, counted by the log writer.
     pub log_syncs: AtomicU64,
     /// Groups written to the raft log.
     pub log_groups: AtomicU64,

@@ -49,7 +49,7 @@ impl Progress {
         self.progress_log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a word.
+    /// Records a progress update.
     pub fn note(&self, word: ProgressUpdate) {
         let word = ProgressUpdate { percent: word.percent.min(100), ..word };
         let mut progress_log = self.progress_log();

@@ -73,8 +73,8 @@ pub struct Snapshotter {
 }
 
 impl Snapshotter {
-    /// A snapshotter that tells the raft thread of each snapshot. `chain` is that of the newest
-    /// one: what a stop left in the history of what it gives up goes now. The log ends at `last`.
+    /// A snapshotter that notifies the raft thread of each snapshot. `chain` is that of the newest
+    /// snapshot, and history that it dropped before a crash is deleted now. The log ends at `last`.
     pub fn new(
         data: PathBuf,
         history: HistoryHandle,
@@ -127,7 +127,7 @@ impl Snapshotter {
     /// A leader's snapshot is here, too: all but the last two go, as after each that is taken here.
     /// While one follows the other none is, and they would fill the disk.
     pub fn prune(&self) {
-        // One that is being taken sees to it at its end.
+        // A snapshot in progress prunes when it finishes.
         let Some(_turn) = SnapshotGuard::take(&self.busy) else { return };
         let all = snapshot::indices(&mut DataDisk::new(&self.data), SNAPSHOT_FOLDER);
         for index in all.unwrap_or_default().into_iter().rev().skip(SNAPSHOTS_KEPT) {

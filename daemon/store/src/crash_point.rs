@@ -1,7 +1,7 @@
 //! Named crash points: places at which a test kills the process.
 //!
 //! They do nothing unless the crate is built with the feature `crash-points`, so a released daemon
-//! cannot be stopped by its environment. They stand wherever the order of a write and an effect
+//! cannot be stopped by its environment. They are wherever the order of a write and an effect
 //! matters.
 
 /// Names the point, and the pass if it is not the first: `log.sync.before@17`.

@@ -1,14 +1,14 @@
 //! Orders records by when they happened, and corrects their times for clock steps.
 //!
-//! What went through the raft log stands in the log's order. What a node saw by itself stands where
-//! its clock says, but never before the last entry that it had applied by then, nor behind the one
-//! that told it. Where a clock was off, times are corrected, and say so.
+//! Logged records are in the log's order. A node's own observation is placed by its clock, but
+//! after the last entry that the node had applied, and before the entry that reported it. Times
+//! from a wrong clock are corrected and marked.
 
 use super::Seen;
 use crate::time::{Time, rounded_s};
 use std::collections::BTreeSet;
 
-/// Times may be wrong by so much without a word.
+/// A clock error up to this size is not marked.
 const EXACT_US: i64 = 1_000_000;
 
 /// A record in its place.
@@ -20,7 +20,7 @@ pub struct Placed {
     pub seen: Seen,
     /// When it happened, corrected.
     pub time: Time,
-    /// By how many seconds the clock was ahead that it was told by; 0 if it was right.
+    /// The seconds by which the reporting clock was ahead; 0 if it was right.
     pub off_s: i64,
     /// The entry of the log that it stands at.
     pub log: u64,

@@ -7,7 +7,7 @@ use crate::time::Time;
 /// The text before the last time at which a restarted node was known to be alive.
 const LAST_THERE: &str = ", last there at ";
 
-/// A node that starts is heard before it tells of its start, but not this much before.
+/// A starting node is heard before it reports its start, but by at most this time.
 const START_US: i64 = 3_000_000;
 
 /// A time in which a node was not there.

@@ -25,7 +25,7 @@ pub struct Seen {
     pub mode: String,
     /// Who started it, or whom a fact about access is about.
     pub user: Option<String>,
-    /// Of a job the caller's words; of an event what tells it from others of its kind.
+    /// A job's reason from its caller, or an event's machine-readable detail.
     pub reason: Option<String>,
     /// What it was called with.
     pub parameters: Map<String, Value>,
@@ -59,7 +59,7 @@ pub struct Seen {
     pub other: Option<u32>,
     /// What an event says.
     pub text: Option<String>,
-    /// The node that told it.
+    /// The node that reported it.
     pub by: Option<u32>,
     /// What that node had applied by then.
     pub after: Option<u64>,
@@ -172,7 +172,7 @@ impl Seen {
         serde_json::from_slice(canonical).unwrap_or_default()
     }
 
-    /// When it was over, by the clock of whoever told it.
+    /// The end time, by the reporting node's clock.
     pub fn at(&self) -> Time {
         self.stages.finished.or(self.stages.submitted).unwrap_or(self.time)
     }

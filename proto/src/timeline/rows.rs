@@ -34,7 +34,7 @@ pub enum RowKind {
 pub struct Row {
     /// When, corrected.
     pub time: Time,
-    /// By how many seconds the clock was ahead that told it; 0 if it was right.
+    /// The seconds by which the reporting clock was ahead; 0 if it was right.
     #[serde(skip_serializing_if = "is_zero")]
     pub off_s: i64,
     /// What kind of thing.

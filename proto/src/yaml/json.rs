@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, error::Error};
 use std::fmt;
 
-/// Whether the text is a JSON object or list. Anything else is a word, and YAML's.
+/// Whether the text is a JSON object or list. Anything else is read as YAML.
 pub(super) fn is_json(text: &str) -> bool {
     text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }

@@ -52,7 +52,7 @@ impl<'de> Deserializer<'de> for &'de Node {
         }
     }
 
-    /// A text is what was typed: a word that would be a number elsewhere is one here.
+    /// A string field takes the scalar as typed, even if it looks like a number.
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, YamlError> {
         match &self.content {
             Content::Scalar { value: Ok(Value::Null), .. } => self.deserialize_any(visitor),

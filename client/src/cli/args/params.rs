@@ -65,7 +65,7 @@ impl ParamValue {
         self.source.as_ref().map(warnings).unwrap_or_default()
     }
 
-    /// The value, for whoever takes any.
+    /// The value for a parameter of any type.
     ///
     /// # Errors
     /// It cannot be kept as it was typed.

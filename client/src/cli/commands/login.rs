@@ -80,7 +80,7 @@ impl Execute for Login {
 
 impl Execute for Logout {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        // It is about the token, whoever else is named and has a password or a certificate.
+        // Logout is about the token, so any other user, password or certificate is ignored.
         let mut options = Options { user: None, password_file: None, ..session.options.clone() };
         let certificate = options.cert.take().zip(options.key.take());
         let mut around = Environment::real(&options)?;

@@ -20,7 +20,7 @@ pub enum Exit {
     Unreachable = 4,
     /// The job still runs.
     Unfinished = 5,
-    /// Whether it took effect cannot be told.
+    /// It is unknown whether the job took effect.
     Indeterminate = 6,
 }
 

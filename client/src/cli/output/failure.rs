@@ -66,7 +66,7 @@ impl Failure {
         }
     }
 
-    /// Whether the reader of our output went away; nobody needs to be told.
+    /// Whether the reader of the output has closed the pipe, which needs no message.
     pub fn is_broken_pipe(&self) -> bool {
         matches!(self, Failure::Terminal { source, .. }
             if source.kind() == std::io::ErrorKind::BrokenPipe)

@@ -22,7 +22,7 @@ const TEXT_WIDTH_MIN: u16 = 12;
 pub struct Screen {
     /// `-j`.
     pub json: bool,
-    /// A person looks at it.
+    /// Whether the stream is a terminal.
     pub terminal: bool,
     /// Colours are wanted.
     pub colour: bool,

@@ -3,8 +3,8 @@
 //!
 //! `TIEBEAM_URL` may name one member, and that one may be down. So each run keeps the addresses of
 //! all members in the user's cache folder, by the CA and the first address; no login is among them.
-//! Members are verified by the same CA, wherever their address comes from. That the folder cannot
-//! be written is nobody's concern.
+//! Members are verified by the same CA, wherever their address comes from. A failure to write the
+//! cache is ignored.
 
 use super::target::{Target, home};
 use crate::{StartOptions, blocking};

@@ -85,8 +85,7 @@ impl Session {
             .map_err(|source| Failure::Terminal { what: "write to standard output", source })
     }
 
-    /// Prints what a job came to. That the reader went away changes nothing of that, so the exit
-    /// status is still the job's.
+    /// Prints a job's result. A closed pipe is ignored, so that the exit status is still the job's.
     ///
     /// # Errors
     /// Standard output cannot be written.
@@ -121,7 +120,8 @@ impl Session {
 }
 
 impl Session {
-    /// The job that is named, or else the caller's newest one that is neither a read nor a part.
+    /// The job that is named, or else the caller's newest one that is neither a read nor a child
+    /// job.
     pub fn job_or_newest(&mut self, named: Option<String>) -> Result<String, Failure> {
         if let Some(job) = named {
             return Ok(job);

@@ -64,7 +64,7 @@ pub struct Environment {
     pub socket: Option<PathBuf>,
 }
 
-/// Time after which a person is told what the program waits for.
+/// After this time the program prints what it waits for.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The resolved cluster and login.

@@ -70,7 +70,7 @@ impl State {
             lost: false,
             terms: intent.terms,
         });
-        // Nobody would ever say how a command on a node that was removed meanwhile ended.
+        // A node that was removed meanwhile would never report the command's result.
         let result = if is_member { "open" } else { "refused" };
         let evidence = "its node was no member any more when it was to begin".to_owned();
         job.record_mut().commands.push(Arc::new(CommandRecord {

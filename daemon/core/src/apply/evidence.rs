@@ -61,7 +61,7 @@ impl State {
         self.records_all().then(|| rule.to_record_text())
     }
 
-    /// Archives what this entry told of nodes and of the cluster.
+    /// Archives this entry's events about nodes and the cluster.
     pub(super) fn archive_events(&mut self, entry: &mut ApplyContext) {
         if !self.records_all() {
             return;
@@ -77,7 +77,7 @@ impl State {
     }
 }
 
-/// The record of what subscribers are told; jobs have records of their own.
+/// The record for an event. Jobs have records of their own.
 fn told(what: &EventBody) -> Option<EventRecord> {
     match what {
         EventBody::Node { node, change, detail } => Some(EventRecord {

@@ -66,7 +66,7 @@ pub struct Incarnation {
 }
 
 impl Cause {
-    /// The name of the job that stands in the history for it.
+    /// The name of the job that records this cause in the history.
     pub fn job(self) -> &'static str {
         match self {
             Cause::Recovered => "cluster_recover",
@@ -198,7 +198,7 @@ impl State {
         }
     }
 
-    /// The job that stands in the history for the step, with everything but its change.
+    /// The job that records the new incarnation, still without its change.
     fn incarnation_job(&mut self, new: &Incarnation) -> Job {
         self.last_job = behind_gap(self.last_job);
         let dropped: Vec<u32> =
@@ -256,7 +256,7 @@ impl State {
         let key_hash = new.key_hash.clone();
         let member = Member { raft_id, key_hash, voter: true, joining: false, since: index };
         self.members = std::iter::once((new.node, member)).collect();
-        // Whoever holds one has the certificate of an authority that may be another now.
+        // Join tokens pin the CA's certificate, which may be another one now.
         self.join_tokens = imbl::OrdMap::new();
         if new.cause == Cause::Restored {
             // A one-time secret may have been used after the backup.
@@ -273,7 +273,7 @@ impl State {
         self.supported = imbl::OrdMap::new();
         self.clocks = imbl::OrdMap::new();
         self.shared_key = crate::state::SharedKey::default();
-        // The rows that this node still has in its file are not to be told twice.
+        // This node's cursor is kept, so that the rows in its spool are not recorded twice.
         let own = self.told.get(&new.node).cloned();
         self.told = own.into_iter().map(|mark| (new.node, mark)).collect();
         // The cluster's id stays: users' certificates name it. Old members are kept out by their

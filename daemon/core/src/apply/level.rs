@@ -9,7 +9,7 @@ use crate::proposal::{KeyStep, RaiseLevel};
 use crate::state::State;
 
 impl State {
-    /// A level that not every member supports is not taken, whoever proposed it.
+    /// A level is refused unless every member supports it.
     pub(super) fn apply_raise(
         &mut self,
         entry: &mut ApplyContext,

@@ -1,8 +1,8 @@
 //! Apply: the one function that changes State.
 //!
 //! It decides from the entry and State alone, performs nothing and returns effects. It asserts
-//! hard: what cannot be is a bug or damage, and a node that went on would diverge. One file per
-//! kind of entry.
+//! hard: an impossible state means a bug or corruption, and a node that went on would diverge. One
+//! file per kind of entry.
 
 mod act;
 mod audit;
@@ -47,7 +47,7 @@ impl ApplyContext {
         self.events += 1;
     }
 
-    /// Tells that a job reached `stage` at `time`.
+    /// Emits the event that a job reached `stage` at `time`.
     pub(crate) fn stage(&mut self, record: &JobRecord, stage: Stage, time: Time) {
         self.event(EventBody::Stage {
             job: record.job.clone(),
@@ -59,7 +59,7 @@ impl ApplyContext {
         });
     }
 
-    /// Tells that a command began or ended.
+    /// Emits the event that a command began or ended.
     pub(crate) fn emit_command(&mut self, job: &Job, key: &str, node: u32, result: &str) {
         self.event(EventBody::Command {
             job: job.record.job.clone(),
@@ -70,7 +70,7 @@ impl ApplyContext {
         });
     }
 
-    /// Tells that there is a new revision.
+    /// Emits the event of a new revision.
     pub(crate) fn emit_revision(&mut self, revision: u64, record: &JobRecord) {
         self.effects.push(Effect::Revision(revision));
         self.event(EventBody::Config {
@@ -80,7 +80,7 @@ impl ApplyContext {
         });
     }
 
-    /// Asks the shell to look at what is due.
+    /// Wakes the scheduler and the agent.
     pub(crate) fn due(&mut self) {
         self.effects.push(Effect::Due);
     }

@@ -23,8 +23,8 @@ impl State {
             return answer;
         }
         if self.has_conflict(&submission.locks) {
-            // Without its parameters it could never be run from the queue: the master, who still
-            // has them, submits it.
+            // The entry lacks the parameters that a queued job needs. The master still has them,
+            // and submits the job again.
             if submission.inputs.is_none() {
                 return ApplyResult::Stale;
             }

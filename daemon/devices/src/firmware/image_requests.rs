@@ -114,7 +114,7 @@ pub struct RemoteVolume {
     pub authority: Option<String>,
 }
 
-/// The order for the process that brings files in.
+/// The request to the process that imports files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImportRequest {

@@ -1,8 +1,8 @@
 //! Pure rules for firmware: a BMC's [`inventory`], an [`image`], the [`selection`] of one for each
 //! component, and the [`write_outcome`] of an update.
 //!
-//! A [`metadata`] tells of an image in a package, and a [`version`] gives images their order.
-//! The files lie in the [`image_requests`] of members.
+//! A package's [`metadata`] describes an image, and its [`version`] orders it. [`image_requests`]
+//! reach the files on the nodes.
 
 pub mod dell_catalog;
 pub mod fits;

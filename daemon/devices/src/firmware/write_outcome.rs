@@ -42,7 +42,8 @@ pub enum AfterAttempt {
 }
 
 impl WriteOutcome {
-    /// The rule that keeps an image from being written twice. `None` is a member without a word.
+    /// The rule that prevents writing an image twice. `given` is `None` if the serving node did not
+    /// respond.
     pub fn next(&self, given: Option<TransferState>) -> AfterAttempt {
         match (self, given) {
             (WriteOutcome::Failed(_), Some(TransferState::Whole)) => AfterAttempt::GiveUp,

@@ -30,8 +30,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn master_change(run: Run) -> Result<Value, JobError> {
-    // The job runs again from its start on whoever is the master then: this tells whether that
-    // one was wanted.
+    // After a transfer the job runs again on the new master. This check tells whether that master
+    // is the requested one.
     let (master, _) = run.cluster().master();
     let was = run.world().submitted_to();
     let wanted = candidates(&run)?;

@@ -1,8 +1,7 @@
 //! `node_remove`: removes nodes from the cluster.
 //!
-//! One change of the raft group is one job: a revision has one job that explains it. So one node is
-//! removed by this job itself, several by parts of it, each a job of its own with its own lock,
-//! record and end; what this job then tells of each node is what that one came to.
+//! Each membership change is one job, so that one job explains each revision. This job removes a
+//! single node itself. For several nodes it starts a child job each, and reports their outcomes.
 
 use crate::batch::{self, Batches, NodeResult};
 use crate::cluster::quorum;
@@ -61,7 +60,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(node_remove(run)),
 };
 
-/// A job that leaves the removing to its parts must not stand in their way.
+/// With child jobs the parent takes no lock, because that would block them.
 fn locks(state: &State, params: &Params) -> Vec<Lock> {
     match select::is_one(params.get("nid")) {
         true => quorum::lock(state, params),
@@ -145,7 +144,7 @@ async fn check_steps(run: &Run, nodes: &[u32], force: bool) -> Result<(), JobErr
     Ok(())
 }
 
-/// Removes one node by a job of its own and tells what that came to.
+/// Removes one node by a child job, and returns its result.
 async fn remove_part(run: &Run, node: u32, force: bool) -> NodeResult {
     let params = json!({"nid": [node.to_string()], "force": force});
     let part = ChildJob {
@@ -169,7 +168,7 @@ async fn remove_part(run: &Run, node: u32, force: bool) -> NodeResult {
         output["error"] = json!(why);
     }
     match ended {
-        // That somebody cancelled the part, or its time was over, is so of the part alone.
+        // A cancel or timeout of the child is not one of this job.
         Outcome::Cancelled | Outcome::Timeout => {
             let why = format!("its job {}: {why}", record.job);
             NodeResult { output, outcome: Outcome::Failed, why, last: false }

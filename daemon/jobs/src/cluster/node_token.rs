@@ -102,8 +102,8 @@ fn token_id(run: &Run) -> String {
     hash.get(..ID_DIGITS).unwrap_or(&hash).to_owned()
 }
 
-/// The line for the new machine. The token goes in by standard input: what stands among a
-/// program's arguments, everyone on the machine can read.
+/// The command line for the new machine. The token goes through standard input, because every user
+/// of the machine can read a program's arguments.
 fn join_line(run: &Run, node: Option<u32>, token: &str) -> String {
     let (master, _) = run.cluster().master();
     let at = path(&["nodes", &master.to_string(), "address"]);

@@ -1,8 +1,8 @@
 //! Checks that a membership change leaves a majority of voters online.
 //!
 //! The rules that the jobs on members share: one node at a time, at most so many of each kind,
-//! never without a majority that answers. What can be done at all is decided in apply; what is wise
-//! is decided here, on the State that the job was given. Nothing here changes anything.
+//! never without a majority that answers. Apply decides whether a change is possible, and this
+//! module whether it is safe. Nothing here changes anything.
 
 use crate::error::invalid;
 use crate::select;
@@ -122,8 +122,8 @@ pub(crate) fn check_not_last(run: &Run, node: u32) -> Result<(), JobError> {
     Err(JobError::Declined(format!("node {node} is the only voter: a cluster has at least one")))
 }
 
-/// Leaves the master's place, if it is this node's: the job goes on on the new master, and what
-/// this run comes to is lost.
+/// Transfers leadership if `node` is the master. The job then starts again on the new master, and
+/// this run's result is discarded.
 pub(crate) async fn leave_to_another(run: &Run, node: u32) -> Result<(), JobError> {
     if run.master() != node {
         return Ok(());
@@ -158,7 +158,7 @@ fn is_address(text: &str) -> bool {
     host_fits && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
-/// Refuses what cannot be a node's name, address or role; what is not given passes.
+/// Validates a node's name, address and role, as far as they are given.
 pub(crate) fn check_entry(params: &Params) -> Result<(), RpcError> {
     let text = |name: &str| params.get(name).and_then(Value::as_str);
     if text("name").is_some_and(|name| !is_node_name(name)) {

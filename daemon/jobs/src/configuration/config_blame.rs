@@ -7,7 +7,7 @@ use tiebeam_core::Path;
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::tree::Node;
 
-/// Values that are told in one answer; it is kept in the history, so it has a bound.
+/// The limit of values in one output, which the history stores.
 const VALUES_MAX: usize = 5_000;
 
 pub(crate) static JOB: Job = Job {

@@ -64,8 +64,8 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     rollback::end(&run, left_out)
 }
 
-/// The places that are taken back, each as a whole, in the order of the sections: of a user and of
-/// a certificate no part is.
+/// The paths to revert, in the order of the sections. A user and a certificate are reverted only as
+/// a whole.
 fn places(changes: &[Change]) -> Vec<Path> {
     let changed = changes.iter().map(|change| Path::of_change(&change.path));
     let whole = |at: Path| -> Path {

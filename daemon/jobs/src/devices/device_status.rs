@@ -88,7 +88,7 @@ fn check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), Rp
     choose(&registry, params, Vec::new()).map(drop)
 }
 
-/// The devices that Slurm has a reason for. An empty table must not stand for a dead controller.
+/// The devices for which Slurm has a reason. A dead controller is an error, not an empty table.
 fn with_reason(
     reports: &BTreeMap<String, Result<DeviceReport, CheckFailure>>,
 ) -> Result<Vec<&str>, JobError> {

@@ -1,7 +1,7 @@
 //! `device_return`: the one way back into service, after success, failure, cancel and crash alike.
 //!
 //! The job does not take the lock of acts. While the job waits for the next update of its machine,
-//! that update's parts would queue behind it for ever. The hold keeps acts away instead.
+//! that update's child jobs would queue behind it for ever. The hold keeps acts away instead.
 
 use super::inventory::{self, FirmwareStatus};
 use super::maintenance::{self, STALL_POLLS};
@@ -154,7 +154,8 @@ fn is_missed(machine: &DeviceHandle<'_>) -> bool {
         .is_some_and(|node| machine.run.cluster().node_state(node) != NodeState::Online)
 }
 
-/// False if the step is left to whoever has taken the machine out since.
+/// Returns false if the step is skipped, because somebody else has taken the machine out of service
+/// since.
 async fn undo(machine: &DeviceHandle<'_>, step: Undo) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
         (Undo::Vcenter, entry) if entry.host.is_some() => {

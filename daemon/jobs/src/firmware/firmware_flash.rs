@@ -44,7 +44,7 @@ pub(super) fn locks(state: &State, params: &Params) -> Vec<Lock> {
     [act::lock(&device.target.name)].into_iter().chain(bmc).collect()
 }
 
-/// No permit covers a call; a part inherits those of its whole.
+/// No permit covers a direct call. A child job inherits its parent's permits.
 fn scope(state: &State, _: Principal<'_>, params: &Params) -> DeviceScope {
     let takes_down =
         |_: &u32| references::image(state, params).is_ok_and(|image| image.restarts_host());

@@ -50,7 +50,7 @@ struct TargetResult {
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
-    /// The permit of which the part has counted a use.
+    /// The permit to which the child job charged one use.
     #[serde(skip_serializing_if = "Option::is_none")]
     permit: Option<u64>,
 }

@@ -5,7 +5,7 @@
 //! `firmware_flash` for each target. `flash` has the steps of that. Only `device_return` brings a
 //! machine back into service.
 //!
-//! As for acts, the keys of records, commands and parts are a format.
+//! The keys of recorded values, commands and child jobs are a stored format.
 
 mod blades;
 pub mod device_claim;

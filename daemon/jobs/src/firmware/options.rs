@@ -80,7 +80,7 @@ pub static CALL: ActParams = ActParams {
     is_forced: false,
 };
 
-/// The parameters that go to a part, with the part's own.
+/// The parameters for a child job: the inherited ones, and `own`.
 pub fn hand_down(params: &Params, own: serde_json::Value) -> Params {
     let mut params = params.clone();
     params.retain(|name, _| HANDED_DOWN.iter().any(|param| param.name == name));

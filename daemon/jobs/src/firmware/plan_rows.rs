@@ -10,7 +10,7 @@ use tiebeam_core::tree::merge_patch;
 use tiebeam_devices::firmware::image::Component;
 use tiebeam_devices::hostlist;
 
-/// A plan, a status or a snapshot stands in one record.
+/// A plan, a status or a snapshot must fit into one record.
 const BYTES_MAX: usize = 256_000;
 /// The target of a row that is about a whole machine.
 pub const ANY_TARGET: &str = "*";

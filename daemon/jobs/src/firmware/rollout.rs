@@ -31,7 +31,7 @@ const TICK_MS: u64 = 250;
 /// A machine's result. It is recorded, because the history may drop the child job's record.
 #[derive(Default, Serialize, Deserialize)]
 struct MachineResult {
-    /// `None` while the part goes on.
+    /// `None` while the child job runs.
     outcome: Option<Outcome>,
     why: Option<String>,
     /// The part's output.

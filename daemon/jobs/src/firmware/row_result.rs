@@ -24,7 +24,7 @@ pub enum RowResult {
     Ready,
     /// The update was still running when its parent job ended.
     Running,
-    /// Nobody can tell whether the image was written.
+    /// It is unknown whether the image was written.
     Unknown,
     /// Polls confirmed the image's version.
     Updated,

@@ -41,7 +41,7 @@ impl About {
 
     fn guess(question: &Question<'_>, text: &str) -> Result<About, JobError> {
         let state = &question.state;
-        // Whether another user exists is nobody's business who sees only their own jobs.
+        // A caller who sees only their own jobs must not learn whether another user exists.
         let may_know = text == question.viewer.user || question.viewer.sees_all;
         let is_user = may_know && state.credential_revision(text).is_some();
         let known_node = node(question, text).filter(|node| question.names.contains_key(node));

@@ -60,7 +60,7 @@ pub(super) fn departure_before(
 ) -> Result<Option<Placed>, JobError> {
     let query = RecordQuery { until: time, events: PRESENCE, ..RecordQuery::default() };
     let is_earlier = |seen: &Seen| time.is_none_or(|time| seen.at() < time);
-    // A node tells of its stop only after its next start, so the chain's order is not enough.
+    // A node reports its stop only after its next start, so the chain's order is not enough.
     let recent = question.newest(query, 3, |seen| seen.node == Some(node) && is_earlier(seen))?;
     let last = recent.into_iter().max_by_key(|(_, seen)| seen.at());
     let left = last.filter(|(_, seen)| !seen.is("started") && !seen.is("back"));

@@ -283,7 +283,8 @@ impl<'a> UnitRow<'a> {
         four[0].contains('.').then_some(UnitRow { line, words: four, fifth })
     }
 
-    /// Whether a job waits for the unit: a word for it stands where others have blanks.
+    /// Whether a systemd job is pending for the unit. Its name then fills a column that is blank
+    /// for other units.
     fn waits(&self) -> bool {
         let rest = self.fifth.and_then(|fifth| self.line.get(fifth..)).unwrap_or_default();
         JOBS.iter().any(|job| rest.strip_prefix(job).is_some_and(|more| more.starts_with("  ")))

@@ -131,7 +131,7 @@ pub(crate) fn shown(state: &State, name: &str, mut entry: Value) -> Value {
 
 /// The error for a caller other than root who tries to change root.
 const GUARDED: &str = "only root itself may change the user root";
-/// The jobs that [`guard_root`] guards, for whoever asks beforehand.
+/// The jobs that [`guard_root`] guards, for `right_check`.
 const GUARDED_JOBS: [&str; 2] = ["user_modify", "user_passwd"];
 
 /// Only root changes root: else every member of exaadm could become root.

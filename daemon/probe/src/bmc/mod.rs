@@ -68,7 +68,7 @@ pub struct Report {
     pub pins: Pins,
     /// The device's system; in a discovery, all.
     pub systems: Vec<System>,
-    /// The request that was sent, and what became of it. Only a later look tells its effect.
+    /// The request that was sent, and what became of it. Only a later poll shows its effect.
     pub sent: String,
     /// For [`BmcOperation::Inventory`].
     pub firmware: Option<Inventory>,

@@ -34,7 +34,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// The source of an order.
+    /// The source that an import request names.
     pub fn of(order: &ImportRequest) -> Result<Source, String> {
         let client = |url, authority| {
             http_client::client(url, authority)?.build().map_err(http_client::failure)

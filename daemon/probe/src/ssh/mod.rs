@@ -70,7 +70,7 @@ const MESSAGES: [(&str, CheckFailureKind, &str); 12] = [
     ("Connection reset", CheckFailureKind::Refused, "sshd closed the connection"),
 ];
 
-/// A file in the probe's directory that goes with its value. It never holds a secret.
+/// A temporary file in the probe's directory, deleted on drop. It never holds a secret.
 struct Scratch(String);
 
 impl Scratch {

@@ -15,8 +15,8 @@ pub(super) fn proven_commit(entries: &[Entry]) -> u64 {
 }
 
 impl Node {
-    /// Hands committed entries to the shell; a change of members once the newest group is durable,
-    /// which says that it is committed, and what follows it behind it.
+    /// Emits committed entries for apply. A conf change, and all entries after it, wait until the
+    /// batch with its commit index is durable.
     pub(super) fn emit_committed(&mut self, committed: &[eraftpb::Entry]) {
         if committed.is_empty() {
             return;

@@ -17,7 +17,7 @@ impl Node {
         !self.leads() || log.committed >= self.round.min(log.last_index())
     }
 
-    /// Members that have entries and were not told that those are committed.
+    /// Members that have committed entries and do not know yet that they are committed.
     pub fn untold(&self) -> impl Iterator<Item = u64> {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
@@ -40,7 +40,7 @@ impl Node {
         }
     }
 
-    /// Notes what messages that leave tell of commits.
+    /// Records the commit indexes that outgoing messages carry.
     pub(super) fn record_sent_commits<'a>(&mut self, messages: impl Iterator<Item = &'a Message>) {
         for message in messages {
             let kind = message.get_msg_type();

@@ -9,8 +9,8 @@ use raft::eraftpb;
 
 impl Node {
     pub(super) fn propose_conf(&mut self, ticket: u64, change: Change, context: Bytes) {
-        // Raft takes a change while another is pending, and turns it into an empty entry without
-        // a word; so it is refused here. A new leader first commits in its term.
+        // Raft silently turns a second pending conf change into an empty entry, so it is refused
+        // here. A new leader must first commit in its term.
         if self.leads()
             && (self.raw.raft.has_pending_conf() || !self.raw.raft.commit_to_current_term())
         {

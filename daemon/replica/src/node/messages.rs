@@ -11,9 +11,9 @@ use raft::eraftpb;
 /// Something that happened to a node.
 #[derive(Debug, Clone)]
 pub enum Input {
-    /// The next tick of the shell's monotonic clock (100 ms in production).
+    /// The next tick of the driver's monotonic clock (100 ms in production).
     Tick,
-    /// A message of a peer whose identity the shell has verified.
+    /// A message of a peer whose identity the driver has verified.
     Message {
         /// Raft id of the member that sent it.
         from: u64,
@@ -22,14 +22,14 @@ pub enum Input {
     },
     /// Propose an entry. Answered by [`Output::Proposed`] or [`Output::Refused`].
     Propose {
-        /// The shell's number for this call.
+        /// The driver's number for this call.
         ticket: u64,
         /// The entry's payload, not empty.
         payload: Bytes,
     },
     /// Propose a change of membership. Answered like [`Input::Propose`].
     ProposeConf {
-        /// The shell's number for this call.
+        /// The driver's number for this call.
         ticket: u64,
         /// The change.
         change: Change,
@@ -39,7 +39,7 @@ pub enum Input {
     /// Ask for an index that makes a read linearizable. Answered by [`Output::ReadReady`] or
     /// [`Output::ReadFailed`], or refused.
     Read {
-        /// The shell's number for this call.
+        /// The driver's number for this call.
         ticket: u64,
     },
     /// Group `group` and all before it are written, and synced if they had to be.
@@ -81,7 +81,7 @@ pub enum Input {
         /// Raft id of the next leader.
         to: Option<u64>,
     },
-    /// Tell a member what is committed, if it was not told: see [`Node::untold`].
+    /// Sends the commit index to a member that lacks it: see [`Node::untold`].
     ///
     /// [`Node::untold`]: crate::Node::untold
     SendCommit {
@@ -109,7 +109,7 @@ pub enum Input {
     Priority(u32),
 }
 
-/// Something that the shell is to do, in the order given.
+/// An action for the driver. Actions must be performed in order.
 #[derive(Debug, Clone)]
 pub enum Output {
     /// Hand the group to the log writer, in order; then [`Input::Persisted`] or
@@ -144,7 +144,7 @@ pub enum Output {
         /// The call.
         ticket: u64,
     },
-    /// Whether the disk under the log hangs: what this node proposed may be in no other's log.
+    /// Whether the log's disk hangs. This node's proposals may then be in no other log.
     LogStalls(bool),
     /// Role, term or leader changed.
     Role(RoleReport),

@@ -1,6 +1,6 @@
 //! The limits and timeouts of a raft node, each with the reason for its value.
 //!
-//! Values, and their translation for raft. Nothing here is read from a file; the shell fills it in.
+//! The daemon provides the values. This module translates them for raft, and reads no file.
 
 /// Limits and timing of a node. Times are in ticks.
 #[derive(Debug, Clone)]
@@ -90,7 +90,7 @@ impl NodeSettings {
             check_quorum: true,
             pre_vote: true,
             batch_append: true,
-            // It is told with the next entries, or by `TellCommit`.
+            // The commit index travels with the next entries, or by `SendCommit`.
             skip_bcast_commit: true,
             read_only_option: raft::ReadOnlyOption::Safe,
             ..raft::Config::default()

@@ -1,6 +1,6 @@
 //! Validates peers' messages, and drops those on which raft would panic.
 //!
-//! Pure; [`super::Node`] calls it for every message. The shell has verified who sent it.
+//! Pure; [`super::Node`] calls it for every message. The driver has authenticated the sender.
 
 use crate::membership::decode_change;
 use raft::eraftpb::{EntryType, Message, MessageType};
@@ -67,7 +67,7 @@ pub(super) fn screen(
 }
 
 /// The first index at which a leader's append contradicts an entry that is committed here. Raft
-/// would keep the own entry and refuse all later appends, for ever and without a word.
+/// would keep the own entry and refuse all later appends, silently and for ever.
 pub(super) fn contradiction(append: &Message, log: &RaftLog<impl Storage>) -> Option<u64> {
     let entries = append.get_entries().iter().map(|entry| (entry.index, entry.term));
     let claims = [(append.index, append.log_term)].into_iter().chain(entries);

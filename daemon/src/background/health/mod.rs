@@ -252,7 +252,8 @@ pub fn missing(from: u64, to: u64, only_voter: bool) -> String {
 /// The history cannot be read at all.
 pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     let chain = engine.applied.state().chain;
-    // State knows the second chain's link of its newest record: that one is to be there.
+    // Sync the history up to State's head, so that the last link of the second chain can be
+    // checked.
     let _ = engine.history_thread.sync_to(chain.index);
     let mut report = engine.history.verify(proven(&chain)).map_err(|error| {
         tracing::error!(error = %tiebeam_proto::report::chain(&error), "cannot verify the history");

@@ -46,7 +46,7 @@ fn wanted_more(cluster: &Cluster, state: &State) -> Vec<u64> {
     ranked
 }
 
-/// Hands the place to whoever is wanted more.
+/// Transfers leadership to a voter with a higher affinity.
 pub struct AffinityBalancer {
     ready: Ready,
     steady: Duration,

@@ -106,7 +106,7 @@ impl Plan {
         self.turn = self.turn.wrapping_add(1);
         let pause = AGAIN.saturating_mul(1 << self.failures.min(16)).min(AGAIN_MAX);
         self.failures = self.failures.saturating_add(1);
-        // Nobody has the number 0.
+        // No member has the raft id 0.
         (pause, self.named.insert(member.unwrap_or(0)))
     }
 

@@ -77,7 +77,7 @@ pub async fn fetch_earlier(engine: Arc<Engine>) {
     }
 }
 
-/// The cluster key of this number with those before it, from whoever has it.
+/// Fetches the cluster key with this number, and the earlier ones, from any member that has it.
 async fn ask(engine: &Engine, number: u32) -> Option<ClusterKeys> {
     let given = match cluster_key(&engine.cluster, number).await {
         Ok(text) => Secret::new(String::from_utf8_lossy(&text).into_owned()),
@@ -174,7 +174,7 @@ async fn propose_step(engine: &Engine, step: KeyStep) {
     }
 }
 
-/// Whether every other member that is online told this master that it has the key.
+/// Whether every other member that is online has reported to this master that it has the key.
 fn all_have_it(cluster: &Cluster, state: &State) -> bool {
     let number = u64::from(state.shared_key.number);
     state.members.iter().all(|(node, member)| {

@@ -233,8 +233,8 @@ fn priority_of(state: &State, node: u32) -> u32 {
     u32::try_from(affinity(state, node).saturating_sub(1)).unwrap_or(0)
 }
 
-/// Whether a node may lead: not with a gap in its history, unless there is no other voter; then
-/// nobody is kept from leading by it, and the gap stands in health and verification.
+/// Whether a node may lead. A gap in its history forbids that, unless it is the only voter. Health
+/// and verification still report the gap then.
 fn is_electable(state: &State, node: u32, whole: bool) -> bool {
     (whole || is_only_voter(state, node)) && may_lead(state, node)
 }
@@ -263,7 +263,7 @@ fn successor(engine: &Engine, state: &State, electable: bool) -> Option<u64> {
     older_member.or(next.first().copied().filter(|_| !electable))
 }
 
-/// Whether this node may lead, as it was told to raft last, and what that depends on.
+/// This node's last electability as given to raft, and its inputs.
 struct Candidacy {
     electable: bool,
     priority: u32,

@@ -190,7 +190,7 @@ pub async fn fetch(
         return shorten(engine, digest, &all).map_err(FetchError::Blob);
     }
     let turn = blobs.turn(digest).await;
-    // Whoever had the turn before may have fetched it.
+    // The previous holder of the permit may have fetched the blob already.
     if blobs.claim(digest, &marks).map_err(FetchError::Blob)?.is_some() {
         return Ok(());
     }

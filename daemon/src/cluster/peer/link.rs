@@ -28,11 +28,12 @@ pub struct Link {
     pub outbox: Outbox,
     /// Its end, or that of all.
     pub gone: CancellationToken,
-    /// There is a reason to dial at once: it just came to us.
+    /// Triggers a dial at once, because the peer has just connected to this node.
     pub hurry: Notify,
     /// The connection for requests to it.
     pub client: tokio::sync::Mutex<Client>,
-    /// Held by whoever reads its stream, so that a new one begins when the former has ended.
+    /// Held by the reader of the peer's stream, so that a new stream starts only after the former
+    /// has ended.
     pub reading: tokio::sync::Mutex<()>,
     pub names: Resolver,
     key_hash: String,
@@ -59,7 +60,7 @@ pub struct ConnectionSlot {
     pub close: CancellationToken,
 }
 
-/// The same key, whatever stands in front of it.
+/// Whether two hashes name the same key, ignoring their prefixes.
 pub fn is_same_key(one: &str, other: &str) -> bool {
     let bare = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_ascii_lowercase();
     bare(one) == bare(other)

@@ -137,7 +137,7 @@ impl Outbox {
         *self.lock() = Waiting { open: true, ..Waiting::default() };
     }
 
-    /// The stream is down: what waited is dropped, with the number of those frames.
+    /// Drops the queued frames because the stream is down, and returns their number.
     pub fn close(&self) -> usize {
         std::mem::take(&mut *self.lock()).frames.len()
     }

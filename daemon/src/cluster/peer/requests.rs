@@ -27,7 +27,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_WAIT: Duration = Duration::from_secs(3);
 /// Requests that one member may have open here: all calls that may wait on a node, and as many
-/// others. One more would wait at the member, and with it the word of how its commands ended.
+/// others. Further requests would queue at the member, and delay its reports of commands' results.
 const REQUESTS_MAX: u32 = 2 * WAITING_PER_NODE_MAX as u32;
 /// Bytes under way before the reader has to say that it took some: of a response, a chunk of a
 /// snapshot; of a connection, several of them.

@@ -141,7 +141,7 @@ impl Verifier {
         Ok(Verified { raft_id: member.raft_id, dates_wrong: wrong_dates(&summary, now) })
     }
 
-    /// Whoever may not serve (a user) has no node certificate.
+    /// Only node certificates allow server authentication, so this refuses a user's.
     fn check_chain(&self, leaf: &CertificateDer<'_>, summary: &Summary) -> Result<(), Refusal> {
         let Material { roots, provider, .. } = &*self.material;
         cert_chain::check_chain(leaf, summary, roots, provider).map_err(Refusal::Chain)

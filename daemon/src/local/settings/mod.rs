@@ -27,7 +27,7 @@ pub const FILE: &str = "tiebeamd.yaml";
 pub struct Settings {
     /// The address for clients and peers.
     pub listen: SocketAddr,
-    /// `HOST:PORT` that others are told, if it is not `listen`.
+    /// The `HOST:PORT` for others, if it differs from `listen`.
     pub advertise: Option<String>,
     /// Calls and browsers.
     pub rpc: Rpc,
@@ -121,7 +121,7 @@ pub enum Level {
     Info,
     /// Each step.
     Debug,
-    /// Each message.
+    /// Everything, down to single messages.
     Trace,
 }
 
@@ -207,7 +207,7 @@ impl Peer {
 pub struct Raft {
     /// One tick, in milliseconds.
     pub tick_ms: u32,
-    /// Ticks without a word of the master until a member campaigns.
+    /// Ticks without a message from the master until a member campaigns.
     pub election_ticks: u32,
     /// Ticks between two words of the master: two thirds of an idle node's work.
     pub heartbeat_ticks: u32,
@@ -273,7 +273,7 @@ impl Default for Exec {
     }
 }
 
-/// Programs that tell something and change nothing, for whoever tries a cluster.
+/// Read-only programs, which a trial cluster allows.
 const HARMLESS: [&str; 10] = [
     "/bin/date",
     "/bin/echo",
@@ -328,7 +328,7 @@ impl Default for Raft {
 }
 
 impl Settings {
-    /// `HOST:PORT` that clients and peers are told.
+    /// The `HOST:PORT` that is advertised to clients and peers.
     pub fn advertised(&self) -> String {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
     }

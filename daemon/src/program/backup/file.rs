@@ -2,8 +2,8 @@
 //! other one. So whoever has `tar` and `sha256sum` can look into it, a file that was cut off has
 //! no manifest, and nothing is unpacked before all of it was checked.
 //!
-//! It owns the format. What goes into the parts is [`super`]'s, what becomes of them
-//! [`crate::program::restore`]'s.
+//! This module owns the format. [`super`] writes the entries, and [`crate::program::restore`] reads
+//! them.
 
 use ring::digest;
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ pub struct ArchiveEntry {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// [`FORMAT`].
+    /// The format number, [`FORMAT`] in new backups.
     pub format: u32,
     /// When it was made, by the wall clock of its node.
     pub made: Time,

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 const COST: (u32, u32, u32) = (256 * 1024, 4, 1);
 /// Most that a backup may ask for: 1 GiB, 16 passes, 8 lanes.
 const COST_MAX: (u32, u32, u32) = (1024 * 1024, 16, 8);
-/// The shortest passphrase in bytes: it is all that stands before the keys.
+/// The shortest passphrase in bytes. It is the only protection of the keys.
 const PASSPHRASE_BYTES_MIN: usize = 12;
 
 /// The separator between the cluster's keys and the CA's key. Neither contains it.

@@ -89,7 +89,7 @@ pub enum JoinError {
     /// The master does not let it in.
     #[error("the cluster refuses: {0}")]
     Refused(String),
-    /// Nobody could say who the master is.
+    /// No node knew a master.
     #[error("the cluster has no master that answers: {0}")]
     NoMaster(String),
     /// The node was added before, with other words.
@@ -301,8 +301,8 @@ fn verify(
     Ok(JoinDetails { identity, entry, snapshot, meta })
 }
 
-/// A join whose answer was lost had added the node already. The others go on to look for it where
-/// that one said.
+/// A join whose response was lost has already added the node. The others keep using the address
+/// from that join.
 fn check_added(asked: &Join, address: &str, node: u32, entry: &Value) -> Result<(), JoinError> {
     let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
     let (name, known) = (text("name"), text("address"));

@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_proto::record::JobRecord;
 
-/// Adds `whole` and `key` to what is told of a part.
+/// Adds `whole` and `key` to the description of a child job.
 pub(super) fn add_parent(told: &mut Value, record: &JobRecord) {
     if let Some((whole, key)) = record.part_of() {
         (told["whole"], told["key"]) = (json!(whole), json!(key));
     }
 }
 
-/// The parts of a job that wait or run, each with its own.
+/// The live child jobs of a job, each with its own children.
 pub(super) fn live(engine: &Engine, state: &State, whole: &str) -> Vec<Value> {
     let told = state.live_children(whole).map(|part| {
         let record = &part.record;

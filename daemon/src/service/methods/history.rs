@@ -20,7 +20,7 @@ use tiebeam_proto::{canonical, report};
 use tiebeamd_front::service::{Call, MethodClass};
 use tiebeamd_store::history::{HistoryError, PAGE_RECORDS_MAX, Page, Request};
 
-/// By how much a part can outlive a whole that was stopped: the longest deadline of such a part.
+/// The longest time that a child job can outlive a stopped parent: its longest deadline.
 const OUTLIVED_US: i64 = 7 * 86_400_000_000;
 
 pub(super) const JOB_HISTORY: Method = Method {
@@ -45,7 +45,8 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
     request.filter.first_own_job = viewer.first_job;
     request.filter.device = request.filter.device.map(|name| own_name(&state, name));
     if let Some(whole) = &request.filter.whole {
-        // A part has the user of its whole and ends after that began, which the indexes know.
+        // A child job has its parent's user and ends after the parent began. The indexes can filter
+        // by both.
         let (whole, _) = crate::pipeline::result::visible(&engine, &user, whole)?;
         request.filter.user.get_or_insert_with(|| whole.user.to_string());
         request.filter.since = request.filter.since.max(whole.stages.submitted);
@@ -105,7 +106,7 @@ fn search(
 ) -> Result<Page, HistoryError> {
     let Request { filter, cursor, limit } = request;
     let mut page = engine.history.search(filter, visible_to, cursor.as_deref(), *limit)?;
-    // The indexes know neither parts nor dry runs, so the records of the candidates are read.
+    // The indexes mark neither child jobs nor dry runs, so the candidates' records are read.
     for summary in &mut page.records {
         let reason = summary["reason"].as_str();
         let may_be_part =
@@ -205,7 +206,7 @@ fn summary(record: &JobRecord, stage: &str) -> Value {
     summary
 }
 
-/// Adds what only parts and dry runs have.
+/// Adds the fields that only child jobs and dry runs have.
 fn note_from_record(summary: &mut Value, record: &JobRecord) {
     add_parent(summary, record);
     if record.mode == Mode::DryRun {

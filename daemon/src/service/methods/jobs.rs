@@ -231,7 +231,7 @@ async fn wait_for(
         }
     };
     tokio::select! {
-        // A job may end the login of who waits for it; that it ended is told all the same.
+        // A job may revoke the login of the caller who waits for it. The caller still gets its end.
         biased;
         _ = end => {}
         () = limit => {}

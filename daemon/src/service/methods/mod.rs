@@ -26,7 +26,7 @@ pub use events::subscribed;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
-    /// Whoever is logged in; what it shows or does is checked per object inside.
+    /// Any user who is logged in. The method checks rights for each object.
     LoggedIn,
     /// Everybody: the method is the login.
     Everybody,
@@ -122,9 +122,8 @@ pub(crate) async fn until_revoked(engine: &Engine, call: &Call) {
     }
 }
 
-/// As [`until_revoked`], and also soon after this node was removed from its cluster, or lost its
-/// place because its disk hangs: nothing that happens there is told to it then, so a call that
-/// waits would wait for ever.
+/// As [`until_revoked`], and also soon after this node was removed, or lost its leadership because
+/// its disk hangs. The node then gets no updates, so a waiting call would never end.
 pub(crate) async fn until_cut_off(engine: &Engine, call: &Call) {
     let is_member = || engine.applied.state().members.contains_key(&engine.cluster.own());
     let hangs = || engine.metrics.log_stalls.lasts().is_some() && !engine.role.borrow().leads;

@@ -49,7 +49,7 @@ impl Blobs {
         let turns = &self.shared.turns;
         loop {
             let mut freed = std::pin::pin!(turns.freed.notified());
-            // From here on no word is missed.
+            // From here on no notification is missed.
             freed.as_mut().enable();
             if turns.try_begin(digest) {
                 return FetchPermit { blobs: self.clone(), digest: digest.to_owned() };

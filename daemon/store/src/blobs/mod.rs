@@ -229,7 +229,8 @@ impl Blobs {
             return Ok(all);
         }
         all.take(new);
-        // In a new file: of one whose sync failed, what was read later would count as durable.
+        // Write a new file, because content whose sync failed would look durable when it is read
+        // back.
         durable::replace(&path, all.text().as_bytes(), 0o600)?;
         Ok(all)
     }

@@ -8,7 +8,8 @@
 use crate::history::JobId;
 use std::collections::BTreeSet;
 
-/// Jobs that are named one by one; beyond, the archived ones are told by their place in the chain.
+/// The limit of jobs that are listed by id. Beyond it, archived jobs are summarised by their
+/// position in the chain.
 pub const NAMED_MAX: usize = 1_000;
 /// Bytes of a text that another member sends: jobs that have not ended are named, too.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -28,7 +29,7 @@ impl BlobRefs {
         BlobRefs { jobs: vec![job.to_owned()], records: 0 }
     }
 
-    /// Reads a text; what is no mark is passed over.
+    /// Parses the text, and skips invalid lines.
     pub fn parse(text: &str) -> BlobRefs {
         let (mut marks, mut seen) = (BlobRefs::default(), BTreeSet::new());
         for line in text.lines() {

@@ -9,9 +9,9 @@
 //! looks at. When the parts have a segment's bytes, or reach the end of the gap, they are copied in
 //! order into one file, which is synced, renamed to a segment, indexed, and shown to readers.
 //!
-//! Parts are not synced: what a crash takes of them is asked for again. At a start those that are
-//! whole and follow each other down from the gap's end are gone on with. A crash between rename and
-//! index leaves a segment that is sealed at the start, and parts of no gap, which are removed.
+//! Fetched batches are not synced, and are fetched again after a crash. At a start, the intact ones
+//! that are contiguous with the gap's end are reused. A crash between rename and index leaves a
+//! segment that is sealed at the next start, and obsolete batches, which are deleted.
 //!
 //! It runs on the thread that calls [`HistoryHandle::fill`], beside the history thread, which
 //! appends elsewhere. Side: persist, but a failure here stops nothing: it is reported, and the gap
@@ -78,7 +78,7 @@ struct WrittenBatch {
     bytes: u64,
 }
 
-/// The parts of one gap, oldest records first; each follows the one before it.
+/// The batches of one gap, oldest records first; each follows the one before it.
 pub(super) struct Backfill {
     library: Arc<SegmentSet>,
     segment_bytes: u64,
@@ -187,7 +187,7 @@ fn part_path(folder: &Path, first: u64) -> PathBuf {
 }
 
 impl Backfill {
-    /// Looks for parts that an earlier run left, and removes those that are of no use.
+    /// Looks for batches that an earlier run left, and removes those that are of no use.
     pub(super) fn open(
         library: &Arc<SegmentSet>,
         segment_bytes: u64,
@@ -212,7 +212,7 @@ impl Backfill {
         Ok(Backfill { library: Arc::clone(library), segment_bytes, parts, compressor })
     }
 
-    /// Records in parts.
+    /// The number of records in fetched batches.
     pub(super) fn collected(&self) -> u64 {
         self.parts.iter().map(|part| part.last + 1 - part.first).sum()
     }
@@ -221,8 +221,8 @@ impl Backfill {
         self.parts.iter().map(|part| part.bytes).sum()
     }
 
-    /// The rest of the newest gap. Parts that are all of their gap become a segment, and parts of
-    /// no gap are removed.
+    /// The rest of the newest gap. Batches that fill their gap become a segment, and obsolete ones
+    /// are deleted.
     fn wanted(&mut self, shared: &Shared) -> Result<Option<Wanted>, HistoryError> {
         loop {
             let gaps = shared.gaps(shared.floor().max(1));
@@ -246,7 +246,7 @@ impl Backfill {
         }
     }
 
-    /// Removes all parts.
+    /// Removes all batches.
     fn discard(&mut self) -> Result<(), HistoryError> {
         while let Some(part) = self.parts.pop_front() {
             remove(&part_path(&self.library.folder, part.first))?;
@@ -254,7 +254,7 @@ impl Backfill {
         Ok(())
     }
 
-    /// Writes a batch as a part, in blocks of the usual size.
+    /// Writes a batch to its own file, in blocks of the usual size.
     fn take(&mut self, batch: &Block) -> Result<(), HistoryError> {
         let path = part_path(&self.library.folder, batch.first);
         let compress = HistoryError::io("compress for", &path);
@@ -290,7 +290,7 @@ impl Backfill {
         Ok(bytes)
     }
 
-    /// Makes one segment of all parts and shows it to readers.
+    /// Makes one segment of all batches and shows it to readers.
     fn install(&mut self) -> Result<(), HistoryError> {
         let Some((oldest, newest)) = self.parts.front().zip(self.parts.back()) else {
             return Ok(());
@@ -328,7 +328,8 @@ impl Backfill {
         self.discard()
     }
 
-    /// Copies the blocks of all parts into one file and syncs it; `None` if one of them is broken.
+    /// Copies the blocks of all batches into one file and syncs it; `None` if one of them is
+    /// broken.
     fn join(&self, draft: &Path) -> Result<Option<(Vec<BlockLocation>, u64)>, HistoryError> {
         let mut out = BufWriter::new(create(draft)?);
         let (mut places, mut offset) = (Vec::new(), 0);

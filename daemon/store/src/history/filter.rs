@@ -71,7 +71,8 @@ pub struct Filter {
     /// A device. The indexes know none, so this only keeps the jobs that change or act on any
     /// device; the caller reads their records.
     pub device: Option<String>,
-    /// The id of a job whose parts are wanted. The indexes know none; the caller reads the records.
+    /// The id of a job whose child jobs are wanted. The indexes know none; the caller reads the
+    /// records.
     pub whole: Option<String>,
     /// The kinds of jobs that are wanted; all records if there is none.
     pub kinds: Vec<tiebeam_proto::Kind>,

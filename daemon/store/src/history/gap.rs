@@ -85,7 +85,7 @@ impl History {
         gap.map_or(newest, |(from, _)| above.max(from - 1))
     }
 
-    /// The oldest record that the cluster keeps, as far as it was told here; 1 or higher.
+    /// The oldest record that the cluster keeps, as far as this node knows; at least 1.
     pub fn floor(&self) -> u64 {
         self.shared.floor().max(1)
     }

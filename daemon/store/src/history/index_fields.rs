@@ -12,7 +12,7 @@ use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 /// Bytes of a reason that a list shows; the record has the whole.
 const NOTE_BYTES_MAX: usize = 120;
 
-/// Stands in the indexes for the word of a pruned record, which tells it from an event.
+/// The event name under which a pruned record is indexed, to tell it from an event.
 const PRUNED: &str = "pruned";
 
 /// A job's id, `<node id>.<sequence>`.
@@ -84,7 +84,7 @@ pub struct IndexFields {
     pub note: String,
     /// The word of an event. Outlines of earlier versions have none.
     pub event: String,
-    /// By how much the clock that told an event or an access was ahead of the master's.
+    /// The offset of the reporting node's clock from the master's.
     pub clock_offset_us: i64,
 }
 
@@ -227,7 +227,7 @@ impl IndexFields {
         }
     }
 
-    /// Whether this is an event, or may be one: earlier versions noted no word.
+    /// Whether this is an event, or may be one: earlier versions indexed no event name.
     pub(super) fn may_be_event(&self) -> bool {
         self.subject == Subject::Other && self.word() != PRUNED
     }

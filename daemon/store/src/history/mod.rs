@@ -11,9 +11,9 @@
 //!                  └───────────── readers look here, left to right ──────────────┘
 //! ```
 //!
-//! What is truth: the segments alone. The hot index and the index files are made again from them
-//! when they are missing, damaged or ahead. What is durable: everything up to
-//! [`Metrics::durable`]; what lies above is delivered again by the replay of the raft log.
+//! The segments are the only source of truth. The hot index and the index files are rebuilt from
+//! them when they are missing, corrupt or ahead. Records up to [`Metrics::durable`] are durable,
+//! and the replay of the raft log delivers the later ones again.
 //!
 //! **Extents.** A segment is named by its first record, and each block says what its records
 //! follow, so a history may have gaps: a node that was given a snapshot appends behind State's
@@ -31,9 +31,8 @@
 //! tail and is cut; the replay delivers it again. A search passes over a bounded number of records
 //! per page, so a page may be short, or empty, and still have a cursor.
 //!
-//! Side: persist. A full disk makes the thread wait. Any other write error stops the thread, and
-//! with it every acknowledgement that waits for it; what cannot be read is an error with the file
-//! and the place.
+//! A full disk makes the thread wait. Any other write error stops the thread, and fails every
+//! acknowledgement that waits for it. A read error names the file and the offset.
 //!
 //! [`Archived`]: tiebeam_proto::record::Archived
 

@@ -97,8 +97,8 @@ impl HistoryHandle {
         }
     }
 
-    /// Tells that the lines of all records up to this one are kept elsewhere, durably, so that the
-    /// record of a read may go. Without it nothing is pruned.
+    /// Allows pruning up to this record, because its chain lines are durably stored elsewhere.
+    /// Nothing is pruned without this call.
     pub fn release_to(&self, index: u64) {
         if self.shared.reads.released.fetch_max(index, Relaxed) < index {
             look(&self.shared);

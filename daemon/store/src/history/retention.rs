@@ -1,11 +1,12 @@
 //! Measures the history, finds the floor for a size limit, and drops the segments below it.
 //!
 //! Only whole segments go, from the oldest on, and never the newest: its last record is what the
-//! next one follows. One that could not be sealed goes like the others: it would keep them all. A
+//! next one follows. An unsealed segment is dropped too, or it would block all later ones. A
 //! segment leaves the list before its files go, and its index file goes before it; so a crash in
 //! between leaves a segment that is sealed and dropped again, or nothing.
 //! The replay delivers records below the floor only to be passed over: they are older than the
-//! newest one here. Which floor there is is State's to say; this module proposes one.
+//! newest one here. State decides the floor, the oldest record to keep. This module only proposes
+//! one.
 
 use super::HistoryError;
 use super::append::{Segments, remove};

@@ -45,8 +45,8 @@ pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
     durable::sync_names(folder).map_err(HistoryError::io("sync", folder))
 }
 
-/// Writes the index of a segment to a file, whole and durable, or leaves none. A pruned record
-/// that no other one stands before ended `since_us`, as far as is known.
+/// Writes the index of a segment to a file, whole and durable, or leaves none. Pruned records at
+/// the segment's start get the time `since_us`.
 pub(super) fn write(
     segment: &Segment,
     places: &[BlockLocation],

@@ -40,8 +40,8 @@ impl SegmentSet {
         self.files.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The right to change files of sealed segments, if nobody reads just now. Nobody ever waits
-    /// in line for it: readers would have to wait behind.
+    /// The exclusive lock on the files of sealed segments, if no reader has them. It is never
+    /// awaited, because readers would queue behind the waiter.
     pub(super) fn try_changing(&self) -> Option<RwLockWriteGuard<'_, ()>> {
         match self.files.try_write() {
             Ok(guard) => Some(guard),

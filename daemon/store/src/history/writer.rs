@@ -588,8 +588,8 @@ impl Writer {
     }
 }
 
-/// The index if it could be opened. Damage of segments is told; that there is no room for an index,
-/// or that its engine fails, is not worth ending for.
+/// The index, if it could be opened. Corrupt segments are an error. A full disk or a failure of the
+/// index engine is not, because the node works without the index.
 fn opened_index(opened: Result<Indexer, HistoryError>) -> Result<Option<Indexer>, HistoryError> {
     match opened {
         Ok(hot) => Ok(Some(hot)),

@@ -109,7 +109,7 @@ fn append_to(day: &Path, name: &str, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
     let before = file.metadata()?.len();
     file.write_all(text.as_bytes()).inspect_err(|_| {
-        // Part of a line must not stand before the same line written again.
+        // Remove a partial line, because the same line is written again.
         let _ = file.set_len(before);
     })
 }

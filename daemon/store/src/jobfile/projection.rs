@@ -263,7 +263,7 @@ impl<'a> Worker<'a> {
             Ok(opened) => opened,
             Err(error) => return Err((Box::new(start), error)),
         };
-        // The floor may not have been told yet; a gap at the bottom is waited for.
+        // The floor may not be known yet, so a gap at the bottom is awaited.
         let oldest = start.history.oldest().unwrap_or(1);
         let gaps = start.history.gaps(start.history.floor());
         let before = gaps.first().map_or(oldest, |(from, _)| oldest.min(*from)) - 1;
@@ -332,7 +332,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Whether the second chain has begun, and State has not told yet where: the log is still being
+    /// Whether the second chain has begun, and its start is not known yet: the log is still being
     /// replayed. Lines of the first chain alone would look like tampering if the node stopped now.
     fn awaits_proof(&self, newest: u64) -> bool {
         let has_log = |linked: Linked| {

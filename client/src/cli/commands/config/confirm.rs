@@ -22,7 +22,7 @@ pub(super) struct PendingChange<'a> {
     pub question: String,
     /// The reason, for the record.
     pub reason: Option<String>,
-    /// Nobody is asked.
+    /// Skips the confirmation.
     pub yes: bool,
     /// The [`last_change`] at the time when the person read the old value, if that was earlier.
     pub read_at: Option<Value>,

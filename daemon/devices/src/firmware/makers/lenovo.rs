@@ -14,7 +14,7 @@ impl Profile for Xcc {
         "Lenovo XCC"
     }
 
-    /// The controller finds the target in the file, and writes its primary bank unless told.
+    /// The controller finds the target in the file, and writes its primary bank by default.
     fn target_parameters(&self, transfer: Transfer<'_>) -> Result<Value, String> {
         Ok(if transfer.item_path.trim_end_matches('/').ends_with("/BMC-Backup") {
             json!({"Targets": [transfer.item_path]})

@@ -135,7 +135,8 @@ impl<'a> DeviceHandle<'a> {
         self.run.clock().clock_us() / 1_000_000
     }
 
-    /// The time at which any run first came to this key, so a new master does not wait anew.
+    /// The time at which the first run reached this key, so that a new master does not restart the
+    /// wait.
     pub async fn mark(&self, key: &str) -> Result<u64, JobError> {
         self.memoize(key, async { Ok(self.now_s()) }).await
     }

@@ -16,7 +16,7 @@ use tiebeam_proto::Outcome;
 
 /// Seconds for one `sinfo` and one `squeue`.
 const POLL_S: u64 = 20;
-/// Seconds for which the parts of a fleet share one `sinfo`.
+/// Seconds for which the child jobs of a fleet share one `sinfo`.
 const SHARED_S: u64 = 2;
 /// Times that a change is sent which is not known to have worked. A second one does no harm.
 const TRIES: u32 = 3;

@@ -76,11 +76,11 @@ struct Fleet<'a> {
     call: &'a ActParams,
     count: usize,
     failures_max: usize,
-    /// In the order in which the parts ended.
+    /// In the order in which the child jobs ended.
     ends: Vec<(&'a str, ChildResult)>,
 }
 
-/// Runs the parts. `chosen` is asked once for all runs: groups and permits change.
+/// Runs the child jobs. `chosen` is asked once for all runs: groups and permits change.
 pub(crate) async fn run(
     run: &Run,
     call: &ActParams,

@@ -62,7 +62,8 @@ pub(crate) async fn run(run: Run) -> Result<Value, JobError> {
     Err(JobError::Partly { outcome, text: format!("{name}: {error}"), output })
 }
 
-/// One device from its rules to its return into service. `told` gathers the job's output.
+/// Runs the action on one device, from its preconditions to its return into service. `job_output`
+/// collects the result.
 async fn carry_out(machine: &DeviceHandle<'_>, job_output: &mut Value) -> Result<(), JobError> {
     preconditions::admit(machine).await?;
     let acted = async {

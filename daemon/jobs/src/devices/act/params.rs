@@ -20,7 +20,7 @@ use tiebeam_proto::RpcError;
 /// Seconds that an act may take: a drain waits for jobs that run for days.
 pub(crate) const LONGEST_S: u64 = 14 * 86_400;
 
-/// The moving window.
+/// The size of the sliding window of child jobs.
 pub(crate) const BATCH: Param =
     Param { about: "devices at once: a number or \"5%\"; 50, at most 200", ..batch::BATCH };
 /// When to begin no further device.

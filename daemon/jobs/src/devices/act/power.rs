@@ -56,7 +56,7 @@ pub(super) async fn to(
     }
 }
 
-/// Switches a machine on that the rung `key` has left off. No rule stands in the way of that.
+/// Powers on a machine that the step `key` left off. No precondition blocks that.
 pub(super) async fn back_on(machine: &DeviceHandle<'_>, key: &str) -> Result<(), JobError> {
     for nth in 1..=REQUESTS_MAX {
         let key = format!("{key}-on-{nth}");

@@ -25,7 +25,7 @@ pub(super) async fn run(
     if rekeys {
         boot = machine.memoize("sight", machine.status()).await?.boot;
     }
-    // Nobody knows what a program has set in motion, so its end is never taken for granted.
+    // A program's effects are unknown, so its end is never assumed.
     let request = (
         DeviceRequest::Program { program, words: BTreeMap::new() },
         RequestPolicy { expires: false, ..REQUEST },

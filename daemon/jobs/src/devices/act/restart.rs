@@ -68,7 +68,7 @@ impl Climb<'_> {
     async fn all_rungs(&mut self) -> Result<(), JobError> {
         let rungs = self.machine.call.rungs(self.machine.device);
         for (at, rung) in rungs.iter().enumerate().filter(|(_, rung)| **rung != Rung::Tell) {
-            // Keys name files and stand in URLs.
+            // Keys appear in file names and URLs.
             let key = if matches!(rung, Rung::Program(_)) {
                 format!("program-{at}")
             } else {

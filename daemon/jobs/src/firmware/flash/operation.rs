@@ -23,7 +23,7 @@ const REPIN_KEY: &str = "repin";
 /// Looks between two logins to a BMC that denies them after its own update.
 const DENIAL_PAUSE_POLLS: u64 = 2;
 
-/// One update. Every run of the job comes to the same fields, from what is recorded.
+/// The state of one update. Every run of the job rebuilds the same fields from recorded values.
 pub struct Operation<'a> {
     /// The device.
     pub machine: &'a DeviceHandle<'a>,
@@ -221,7 +221,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// A job that fails writes nothing, so a part puts the new pin into the registry.
+    /// A job that fails writes nothing, so a child job puts the new pin into the registry.
     async fn keep_pin(&self) -> Result<(), JobError> {
         let Some(pin) = self.new_pin() else { return Ok(()) };
         let paid = self.machine.job()?.record.permit();

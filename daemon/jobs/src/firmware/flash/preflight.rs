@@ -34,7 +34,7 @@ pub async fn first_poll(machine: &DeviceHandle<'_>) -> Result<FirmwareStatus, Jo
             Ok(seen) => return Ok(seen),
             Err(failure) => failure,
         };
-        // The time counts from the first miss, so that one slow look does not use it up.
+        // The timeout starts at the first failed poll, so that one slow poll does not use it up.
         let wait = *silent.get_or_insert_with(|| PollTimer::new(machine));
         if inventory::is_lasting(&failure) || wait.polls_elapsed(LAG_POLLS) {
             return Err(JobError::Declined(failure.to_string()));

@@ -25,7 +25,7 @@ const TRIES: u32 = 3;
 /// Sends the restart, if one is needed, and waits until the machine was down.
 pub async fn restart(operation: &mut Operation<'_>) -> Result<(), JobError> {
     match Box::pin(bring_down(operation)).await {
-        // A staged image is withdrawn. Any other stays, which whoever plans again must know.
+        // A staged image is withdrawn. Any other image stays on the BMC, and the error says so.
         Err(error) if error.outcome() == Outcome::Declined && !operation.was_down => {
             let then = if operation.is_staged { "" } else { "; the next restart runs it" };
             Err(JobError::Failed(format!(
