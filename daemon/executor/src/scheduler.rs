@@ -1,4 +1,4 @@
-//! The master's scheduler. From State alone it decides which jobs to start, time out and stamp as
+//! The master's scheduler. It decides which of the due jobs to start, time out and stamp as
 //! committed.
 //!
 //! It acts on [`State::due`] and on nothing else, so taking over after a crash is the same as going

@@ -1,5 +1,5 @@
 //! Captures a command's output. Bytes up to a limit are stored and hashed, and further ones are
-//! only counted.
+//! counted. Their last 32 KiB go into the excerpt.
 //!
 //! Owns the output file while the shim writes it, the replacement of secrets before a byte of them
 //! reaches a file, and the excerpt that records carry. Called by the shim (writing) and the host

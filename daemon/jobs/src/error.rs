@@ -36,7 +36,7 @@ pub enum JobError {
     /// The rules refuse the change.
     #[error("{0}")]
     Declined(String),
-    /// Some child jobs succeeded and some did not. The output has the result of each.
+    /// The job did not succeed, but has an output, such as the result of each node or device.
     #[error("{text}")]
     Partly {
         /// The outcome of the worst child job.

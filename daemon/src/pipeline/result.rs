@@ -1,5 +1,5 @@
-//! Builds a caller's view of a job: the result object with the caller's own secrets. Other users'
-//! jobs stay hidden.
+//! Builds a caller's view of a job: the result object with the caller's own secrets. Jobs that the
+//! caller may not see stay hidden.
 
 use crate::engine::Engine;
 use crate::engine::records::Unreadable;
