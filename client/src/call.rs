@@ -335,7 +335,7 @@ fn judge(
             let error = Error::AnswerLost { method, address: name(), request_id, source };
             return Err(if call.repeatable { next(error) } else { Verdict::Final(error) });
         }
-        // Of a read nothing is in doubt: it is made again at any time.
+        // A read can always be repeated, so it is never in doubt.
         Err(Failure::NotSent(source) | Failure::Unanswered(source)) => {
             return Err(next(Error::Unreachable { address: name(), source }));
         }

@@ -47,7 +47,7 @@ pub enum Cancelled {
 /// A node's own health report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Health {
-    /// It has applied everything committed when it started, and knows a master.
+    /// The node has applied everything that was committed when it started, and knows a master.
     pub ready: bool,
     /// The rest of its answer; null if there is none.
     pub detail: Value,

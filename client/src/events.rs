@@ -152,7 +152,8 @@ impl EventStream {
                 }
             };
             let (client, call) = (self.client.clone(), json!([subscription, POLL.as_secs()]));
-            // It gives each event once: asked again, it would go on behind those of a lost answer.
+            // The node delivers each event once, so a retry would skip the events of a lost
+            // response.
             let answer = async move { client.call_waiting("events", call, false, POLL).await };
             self.polling.spawn(answer);
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The timeout of a lookup. It allows for one dead nameserver and one slow one.
 const LOOK_UP: Duration = Duration::from_secs(11);
-/// The same where it is known to which number the name led last.
+/// The shorter timeout of a lookup, when an earlier result can serve instead.
 const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);
 
 /// The numbers to which names led, by name and port.

@@ -376,7 +376,7 @@ impl Check {
         }
     }
 
-    /// The same for the second chain, which must lie within the first one and end with it.
+    /// Joins the runs of the second chain, which must lie within the first chain and end with it.
     fn join_second(&mut self) {
         let (second, to) = (std::mem::take(&mut self.second).join(), self.report.to);
         for (index, path, line, what) in second.findings {

@@ -171,7 +171,7 @@ fn give_memory_back() {
     if let Some(own_name) = words.next() {
         again.arg0(own_name);
     }
-    // If it cannot begin again it goes on as it is.
+    // If the exec fails, the process continues with the allocator's default.
     let _ = again.args(words).env(DELAY, "0").exec();
 }
 

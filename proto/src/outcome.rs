@@ -94,7 +94,7 @@ impl Outcome {
 /// `result_code` of a job that has not reached its last stage.
 pub const UNFINISHED: i64 = 5;
 
-/// Where a job is.
+/// A job's stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {

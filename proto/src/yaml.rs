@@ -36,7 +36,7 @@ pub struct YamlError {
 pub struct Node {
     /// Where it begins.
     pub place: Place,
-    /// What it is.
+    /// The node's content.
     pub content: Content,
 }
 

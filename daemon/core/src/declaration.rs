@@ -138,7 +138,8 @@ impl Param {
         Param { name, kind, mandatory: false, secrecy, substitutes: &[], about, strings }
     }
 
-    /// The same with the places of strings in its value; the empty pointer is the whole value.
+    /// Marks the JSON pointers within the value that must be strings. The empty pointer is the
+    /// whole value.
     #[must_use]
     pub const fn strings_at(self, strings: &'static [&'static str]) -> Param {
         Param { strings, ..self }
@@ -161,7 +162,7 @@ impl Param {
 pub enum ExecutionMode {
     /// Its function runs before anything is proposed, then everything is one entry.
     Once,
-    /// It may run commands: submitted and scheduled first, then run.
+    /// The job may run commands. It is submitted and scheduled first, and then run.
     Long,
 }
 
@@ -189,13 +190,13 @@ pub struct Declaration {
     pub description: &'static str,
     /// Its parameters.
     pub params: &'static [Param],
-    /// Users who may.
+    /// The users who may run the job.
     pub users: &'static [&'static str],
-    /// Groups that may.
+    /// The groups that may run the job.
     pub groups: &'static [&'static str],
     /// The parameter that names the user whom it is about, where a user may do it for themself.
     pub self_param: Option<&'static str>,
-    /// Whether every user may.
+    /// Whether every user may run the job.
     pub everyone: bool,
     /// Examples: parameter objects as JSON text.
     pub examples: &'static [&'static str],
@@ -212,7 +213,7 @@ pub struct Declaration {
     /// Validation against State, such as for an unknown name. It runs after authorization, and not
     /// for a repeated `request_id`. State may change before the job runs.
     pub state_check: fn(&State, Principal<'_>, &Params) -> Result<(), RpcError>,
-    /// Of a job that permits may allow: which ones cover a call.
+    /// For a job that permits can allow: finds the permits that cover a call.
     pub scope: Option<fn(&State, Principal<'_>, &Params) -> DeviceScope>,
     /// Whether a job that acts knows `dry_run`. Any other one would act.
     pub previews: bool,
@@ -267,7 +268,7 @@ impl Declaration {
         since_level: 1,
     };
 
-    /// The same for a job that changes the configuration.
+    /// The base of declarations that change the configuration.
     pub const MODIFY: Declaration = Declaration { kind: Kind::Modify, ..Declaration::READ };
 
     /// The same for a job that acts on nodes.

@@ -10,7 +10,7 @@ use tiebeam_proto::time::Time;
 pub const WITHIN_S: u64 = 3600;
 /// A job waits for its turn for at most a year.
 pub const TURN_US: u64 = 365 * crate::act::DAY_US;
-/// Deferred jobs of one user. Such jobs stay in State, whose room all users share.
+/// The limit of one user's deferred jobs. They stay in State, whose memory all users share.
 pub const DEFERRED_MAX: usize = 1000;
 
 /// When a job may begin.

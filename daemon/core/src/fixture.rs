@@ -59,7 +59,7 @@ pub fn submission(state: &State) -> Submission {
     }
 }
 
-/// That the command `run-n11` of job 1 ended, with this result.
+/// The entry that ends the command `run-n11` of job 1 with this result.
 pub fn command_ended(result: &str) -> Body {
     let record = CommandRecord {
         name: "run-n11".into(),
@@ -70,7 +70,7 @@ pub fn command_ended(result: &str) -> Body {
     Body::CommandEnded(Box::new(CommandEnded { job: 1, key: "run-n11".into(), record }))
 }
 
-/// That job 1 begins its command `run-n<node>` on this node.
+/// The intent of job 1 for the command `run-n<node>` on this node.
 pub fn intent(node: u32) -> Body {
     Body::Intent(Intent {
         terms: crate::act::RequestPolicy::default(),

@@ -236,7 +236,8 @@ impl State {
                 self.told.remove(node);
                 self.supported.remove(raft_id);
                 self.clocks.remove(node);
-                // It has the key from which tokens to join are derived.
+                // The removed node has the key from which join tokens are derived, so a new key is
+                // due.
                 self.shared_key.due = true;
                 let used = self.join_tokens.iter().filter(|(_, token)| token.used_by.is_some());
                 self.join_tokens = used.map(|(id, token)| (id.clone(), token.clone())).collect();

@@ -40,7 +40,7 @@ pub const NAME_BYTES_MAX: usize = 255;
 pub const PATHS_MAX: usize = 8;
 
 impl Notice {
-    /// Whether it holds no more than such a notice has to: it goes into the log.
+    /// Whether the notice is short enough for the log.
     pub fn is_short(&self) -> bool {
         match self {
             Notice::Clock { .. } => true,

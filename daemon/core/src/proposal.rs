@@ -59,10 +59,10 @@ pub struct RequiredRights {
     /// The user whom the job is about, where a user may do it for themself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub self_user: Option<String>,
-    /// Whether every user may.
+    /// Whether every user may run the job.
     #[serde(default)]
     pub everyone: bool,
-    /// Of a call on devices: the permits that cover it, and its act.
+    /// For a call on devices: the permits that cover it, and its action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Box<DeviceScope>>,
 }

@@ -23,11 +23,11 @@ pub struct Section {
 pub enum Rollback {
     /// Allowed for a caller who may run all of these jobs.
     With(&'static [&'static str]),
-    /// Never, because the section mirrors raft's membership.
+    /// Never rolled back, because the section mirrors raft's membership.
     Membership,
-    /// Never, because the jobs on devices check rules that span their sections.
+    /// Never rolled back, because the jobs on devices check rules that span their sections.
     Devices,
-    /// Never, because the section describes files and systems outside the cluster.
+    /// Never rolled back, because the section describes files and systems outside the cluster.
     External,
 }
 

@@ -15,7 +15,7 @@ pub enum SnapshotError {
     /// Written by a version that this one does not know.
     #[error("the snapshot has format {0}; this version reads up to format {FORMAT}")]
     Format(u32),
-    /// Of a cluster that has risen above what this version supports.
+    /// The snapshot is from a cluster whose feature level this version does not support.
     #[error(
         "the cluster has feature level {0}; this version supports levels up to {FEATURE_LEVEL}: \
          install the newer version again"

@@ -45,7 +45,7 @@ pub struct Member {
     pub key_hash: String,
     /// Whether it votes.
     pub voter: bool,
-    /// Whether it has no snapshot yet: nobody waits for it.
+    /// Whether the member has no snapshot yet. Commits do not wait for such a member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joining: bool,
     /// Log index at which it became a member; 0 for the first one.
@@ -257,13 +257,13 @@ pub struct State {
 /// The rule that allows a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessRule<'a> {
-    /// Every user may.
+    /// The job is open to every user.
     Everyone,
-    /// This user may.
+    /// The declaration names this user.
     User(&'a str),
     /// It is about the caller.
     Caller,
-    /// A group of the caller's may.
+    /// The declaration names one of the caller's groups.
     Group(&'a str),
     /// The permit with this number covers the call.
     Permit(u64),

@@ -71,7 +71,8 @@ impl Registry {
         Registry::with(config, |_| true)
     }
 
-    /// The same with one device, if `name` is a device's own: a fleet has thousands of parts.
+    /// A registry with only this device, if `name` is a device's name. Parsing a whole fleet would
+    /// be slow.
     pub fn for_one(config: &Tree, name: &str) -> Registry {
         let is_own = config.at(&["devices", name]).is_some();
         Registry::with(config, |device| !is_own || device == name)

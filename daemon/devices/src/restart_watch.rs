@@ -59,7 +59,7 @@ impl<'a> RestartWatch<'a> {
             self.down_after_s.get_or_insert(after_s);
         }
         let was_alive = self.is_alive(self.before);
-        // The same boot id outweighs any silence: only the network was away.
+        // An unchanged boot id outweighs any silence, because only the network was down then.
         let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
         let (down_s, up_s) = (self.device.entry.down_s(), self.device.entry.up_s());
         // If ssh is gone, the machine is restarting, and the next step would disturb it.

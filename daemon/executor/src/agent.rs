@@ -106,14 +106,15 @@ enum Stage {
     Settle(Box<CommandEnd>),
     Report(Box<CommandEnd>),
     Rest(Box<CommandEnd>),
-    /// Of one in doubt the journal could not be read or written: it is tried again.
+    /// The journal of a command in doubt could not be read or written, so it is tried again later.
     Later,
     Over,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum AgentAction {
-    /// Look where it is: [`ActionResult::Where`], or [`ActionResult::Failed`].
+    /// Query the command's state. The result is [`ActionResult::Where`] or
+    /// [`ActionResult::Failed`].
     Ask,
     /// Start it, journal first: [`ActionResult::Started`], [`ActionResult::Unrun`] or
     /// [`ActionResult::Sealed`].
@@ -137,7 +138,7 @@ pub enum AgentAction {
 pub enum ActionResult {
     /// It is there.
     Where(CommandState),
-    /// It was started, or was under way, or nobody knows.
+    /// The command was started, was already running, or its start is unknown.
     Started,
     /// It could not be started and did not run.
     Unrun(String),

@@ -19,9 +19,9 @@ const INTEND_AGAIN_US: u64 = 50_000;
 pub enum CommandAction {
     /// It ended; this is its record.
     Ended(Box<CommandRecord>),
-    /// It has an intent: its end is to be awaited.
+    /// The command's intent is in the log, so the caller awaits its result.
     Await,
-    /// It has none: one is to be proposed, and then this is asked again.
+    /// The command has no intent yet. The caller proposes one, and asks again.
     Intend,
     /// Its node is offline, so it gets no intent: it could begin there at any later time. The node
     /// is waited for.
@@ -36,16 +36,16 @@ pub enum CommandAction {
 /// The liveness of a command's node, as the job's master sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It answers, or nobody is to wait for it: the log says whether the command may begin.
+    /// The node responds, or is not awaited. The log then decides whether the command may start.
     Online,
     /// It is offline, and will be waited for.
     Offline,
-    /// It is offline, and was waited for as long as the command may take.
+    /// The node is offline, and was awaited for the command's whole timeout.
     StaysAway,
 }
 
 impl Presence {
-    /// That of a node which is waited for since `waited_us` and for `timeout_us` at most.
+    /// The presence of a node that has been awaited for `waited_us`, of at most `timeout_us`.
     pub fn of(online: bool, waited_us: u64, timeout_us: u64) -> Presence {
         match online {
             true => Presence::Online,

@@ -210,7 +210,7 @@ pub enum StartDecision {
     Begin,
     /// The key was used for a command with other arguments.
     OtherArguments,
-    /// It is under way or over, or never will be: [`JournalSummary::status`] tells.
+    /// The journal knows the command already. [`JournalSummary::status`] has its state.
     Known,
 }
 

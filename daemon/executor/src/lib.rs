@@ -39,7 +39,7 @@ impl Leadership {
         self.leads && state.term == self.term
     }
 
-    /// Whether it still leads in the term in which something began.
+    /// Whether this node still leads in `term`.
     pub fn holds(&self, term: u64) -> bool {
         self.leads && self.term == term
     }

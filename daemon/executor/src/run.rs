@@ -215,7 +215,7 @@ impl<F: Faults> JobDriver<F> {
         let by = live.and_then(|job| job.cancel.as_deref());
         let why = match (&self.stop, by, plan.outcome) {
             (Some((why, _)), ..) => why.clone(),
-            // It was cancelled, and failed for it.
+            // The job failed because it was cancelled.
             (None, Some(by), Outcome::Failed) => StopReason::cancelled(by),
             (None, None, Outcome::Failed | Outcome::Cancelled) if now_us >= self.deadline_us => {
                 StopReason::late()

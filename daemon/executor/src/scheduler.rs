@@ -35,7 +35,7 @@ pub struct SchedulerInput<'a> {
     pub clock_us: u64,
 }
 
-/// Something that a master does.
+/// An action of the master's scheduler.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SchedulerAction {
     /// Proposes the end of a job that waited beyond its deadline.

@@ -309,12 +309,12 @@ pub fn answered(answer: ApplyResult) -> SubmitOutcome {
 pub enum RetryDecision {
     /// It plans once more, against the newest State.
     Plan,
-    /// It drops its plan and waits for its locks: another job's came first meanwhile, or its plans
-    /// were all of them overtaken.
+    /// The call drops its plan and queues for its locks. Either another job took them first, or
+    /// every plan was stale.
     Queue,
 }
 
-/// The attempts of a job that is to be done in one entry.
+/// Counts how often a job that needs one log entry was planned.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Attempts(u32);
 

@@ -129,6 +129,6 @@ pub async fn drain(body: &mut Incoming, headers: &HeaderMap) {
             }
         }
     };
-    // Whether it ended or ran out of time, the answer goes out next.
+    // The response goes out next, whether the body was drained or timed out.
     let _ended = tokio::time::timeout(DRAIN_TIME_MAX, draining).await;
 }

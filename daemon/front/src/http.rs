@@ -246,7 +246,7 @@ async fn call(
     let read = body::read(&mut body, &mut parts, max, &shared.admission).await;
     let (message, bytes) = match (read, &claim) {
         (Ok(charged), _) => (parse(&charged, endpoint, connection), charged.bytes.len()),
-        // Of a body for which there was no room nobody knows whether it was a login.
+        // A body that was not read may have been a login, so the request cannot be judged.
         (Err(BodyError::Withheld), _) => return response::expectation_failed(),
         (Err(BodyError::TooLarge | BodyError::Slow | BodyError::Broken(_)), Claim::None) => {
             return refused(&parts, body, challenge(&parts)).await;

@@ -59,7 +59,7 @@ impl Message {
         strictest.unwrap_or(MethodClass::Here)
     }
 
-    /// Whether it is one single call of a method that needs no login.
+    /// Whether the body is a single call of a method that needs no login.
     pub fn is_login(&self) -> bool {
         self.single().is_some_and(|(method, _params)| is_login(method))
     }

@@ -53,7 +53,7 @@ pub struct MethodTable {
     subscriptions: Methods,
 }
 
-/// The place of one `/ws` connection: where its notifications go, and its subscriptions.
+/// The subscriptions of one `/ws` connection, and the channel for its notifications.
 #[derive(Debug)]
 pub struct Subscriber {
     /// Unique among the open connections.

@@ -66,7 +66,7 @@ fn form_1(value: Value) -> Result<(String, Params), RpcError> {
     let mut list = vec![job];
     match given {
         Some(kwargs) if matches!(method.as_str(), "job_start" | "job_exec") => list.push(kwargs),
-        // Of a method that takes a job's name alone, clients send an empty object.
+        // For a method that takes only a job's name, clients send an empty object.
         Some(Value::Object(map)) if !map.is_empty() => {
             let error = RpcError::new(
                 ErrorCode::InvalidArguments,
@@ -94,7 +94,7 @@ fn without_job(given: Option<Value>) -> Result<Params, RpcError> {
         None => Ok(Params::none()),
         Some(Value::Array(list)) => Ok(Params::Positional(list)),
         Some(Value::Object(mut map)) => {
-            // Of two ids none is chosen: the method refuses the one that it does not know.
+            // With two ids none is chosen, and the method refuses the unknown parameter.
             if !map.contains_key("id")
                 && let Some(id) = map.remove("job_id")
             {

@@ -25,7 +25,7 @@ pub enum AuthMethod {
     Basic,
     /// A token of `user_login`.
     Bearer {
-        /// The token's id, which `user_logout` keeps.
+        /// The token's id, by which `user_logout` revokes it.
         token_id: String,
     },
     /// A verified client certificate.
@@ -160,7 +160,7 @@ pub enum MethodClass {
 /// Whether a login that was good when `/ws` was opened is still good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginStatus {
-    /// It is.
+    /// The login is still valid.
     Good,
     /// Its token expired: calls are answered with -32008 until the client connects again.
     Expired,

@@ -52,7 +52,7 @@ pub fn bind(path: &Path) -> Result<UnixListener, SocketError> {
     if let Ok(Some(group)) = Group::from_name(GROUP)
         && let Err(error) = chown(path, None, Some(group.gid))
     {
-        // Not root and not in the group: the socket is then the owner's alone.
+        // The daemon is neither root nor in the group, so only the owner can use the socket.
         tracing::info!(%error, "the socket's group stays as it is");
     }
     Ok(listener)

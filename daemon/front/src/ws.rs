@@ -291,7 +291,7 @@ async fn read(mut receiver: soketto::Receiver<Io>, heard: mpsc::Sender<IncomingF
             Ok(soketto::Incoming::Data(_)) => IncomingFrame::Message(message),
             Ok(soketto::Incoming::Pong(_)) => IncomingFrame::Pong,
             Ok(soketto::Incoming::Closed(_)) => return,
-            // Of one frame the codec says it, of several together the connection.
+            // The codec reports an oversized frame, and the connection an oversized message.
             Err(
                 soketto::connection::Error::Codec(soketto::base::Error::PayloadTooLarge { .. })
                 | soketto::connection::Error::MessageTooLarge { .. },

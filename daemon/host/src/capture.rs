@@ -45,10 +45,10 @@ pub(crate) struct Redactor {
 }
 
 impl Redactor {
-    /// Replaces these values, and what comes back of `input`: of each all of it, and its lines that
-    /// are one word of at least 8 bytes (a password, a token, a line of a key). Other lines are
-    /// replaced only as parts of the whole: they are a script's, or text that a program was to
-    /// pick from. Secrets that overlap are replaced together.
+    /// Redacts these values and `input`. Each is replaced where it appears complete. A line of one
+    /// is also replaced alone if it is a single word of at least 8 bytes, such as a password or a
+    /// line of a key. Other lines may be a script or a filter's input, and stay. Secrets that
+    /// overlap are replaced together.
     pub fn new(values: Vec<String>, input: &[u8]) -> Redactor {
         let values: Vec<_> =
             values.into_iter().map(|value| Zeroizing::new(value.into_bytes())).collect();
@@ -102,7 +102,7 @@ impl Redactor {
             if self.replaced == 0 && secret_bytes > 0 {
                 out.extend_from_slice(WITHHELD);
             }
-            // One that begins inside of another may end behind it.
+            // A secret that begins inside another one may end after it.
             self.replaced = self.replaced.max(secret_bytes);
             match self.replaced.checked_sub(1) {
                 Some(left) => self.replaced = left,
@@ -287,7 +287,7 @@ pub(crate) fn excerpt(
         true => Vec::new(),
         false => read_part(output_end, 0, EXCERPT_BYTES)?,
     };
-    // Not if there was more beyond the limit than that, or no room for it on the disk.
+    // The output has a hole if more than the tail lay beyond the limit, or if the disk was full.
     let is_joined = kept + last.len() as u64 == total;
     if is_joined && total <= 2 * EXCERPT_BYTES as u64 {
         let mut whole = read_part(output, 0, 2 * EXCERPT_BYTES)?;

@@ -145,7 +145,7 @@ pub(crate) struct Account {
     pub uid: u32,
     pub gid: u32,
     pub home: PathBuf,
-    /// Whether the process must change to it: only uid 0 can.
+    /// Whether the process must switch to this user, which only uid 0 can do.
     pub change: bool,
 }
 

@@ -119,7 +119,7 @@ impl ProcessMark {
         }
     }
 
-    /// The same where the kernel has no handles: the start time is compared right before.
+    /// Sends the signal on a kernel without pidfd, after comparing the process's start time.
     fn signal_by_id(&self, signal: Signal) -> io::Result<bool> {
         match Pid::from_raw(self.pid).filter(|_| self.runs()) {
             Some(pid) => was_sent(kill_process(pid, signal)),

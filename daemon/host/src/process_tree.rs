@@ -119,7 +119,7 @@ impl ProcessTree {
         for pid in self.members() {
             let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
             if let Some(above) = above {
-                // One that ended meanwhile needs no other place.
+                // A process that has ended meanwhile need not be moved.
                 let _ = fs::write(above.join("cgroup.procs"), pid.to_string());
             }
         }

@@ -354,7 +354,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Asks the tree to end; after the grace it is not asked any more.
+    /// Begins to stop the command's processes. They are killed after the grace period.
     fn begin_stop(&mut self, why: Stop) {
         if self.stop.is_some() || self.exit.is_some() {
             return;

@@ -115,7 +115,7 @@ pub fn find(name: &str) -> Option<&'static Job> {
     JOBS.binary_search_by(|job| job.declaration.name.cmp(name)).ok().map(|at| JOBS[at])
 }
 
-/// The same among the jobs, too, that are in no list because no caller starts them by name.
+/// Finds a job, including the internal ones that no caller starts by name.
 pub fn find_any(name: &str) -> Option<&'static Job> {
     use crate::firmware::{device_claim, device_repin};
     let unlisted = [&crate::users::user_init::USER_INIT, &device_claim::JOB, &device_repin::JOB];

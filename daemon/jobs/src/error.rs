@@ -49,7 +49,7 @@ pub enum JobError {
 }
 
 impl JobError {
-    /// The outcome that this is.
+    /// The job's outcome for this error.
     pub fn outcome(&self) -> Outcome {
         match self {
             JobError::Failed(_) | JobError::NotRun(_) => Outcome::Failed,

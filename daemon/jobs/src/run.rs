@@ -281,7 +281,7 @@ impl Run {
         self.derive(field, purpose, subject, None)
     }
 
-    /// The same with a text around it: `form` has `{}` where the secret is to stand.
+    /// Derives a secret inside a string. `form` has `{}` in the secret's place.
     pub fn derived_text(&self, field: &str, purpose: &str, subject: &str, form: &str) -> String {
         self.derive(field, purpose, subject, Some(form.to_owned()))
     }

@@ -99,7 +99,7 @@ pub(crate) fn listed(nodes: &[u32]) -> String {
     format!("{word} {}", ids.join(", "))
 }
 
-/// The same with the verb: `node 11 is` or `nodes 11, 12 are each`.
+/// Names nodes with a verb: `node 11 is` or `nodes 11, 12 are each`.
 pub(crate) fn be(nodes: &[u32]) -> String {
     let verb = if nodes.len() == 1 { "is" } else { "are each" };
     format!("{} {verb}", listed(nodes))

@@ -147,7 +147,8 @@ pub struct DebugRequest {
     pub timeout_s: u64,
 }
 
-/// A part of a job that is a job of its own: for changes of which one job makes one only.
+/// A job that another job starts. A job makes at most one revision, so several changes need child
+/// jobs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChildJob {
     /// Its name.
@@ -251,7 +252,7 @@ pub trait World: Send + Sync {
     fn latest_state(&self) -> Arc<State>;
     /// The node that was the master when the job was submitted.
     fn submitted_to(&self) -> u32;
-    /// Tells how far the job is; best effort.
+    /// Reports the job's progress, as a best effort.
     fn progress(&self, percent: u8, text: &str);
 }
 
@@ -262,7 +263,7 @@ pub trait Clock: Send + Sync {
     fn now(&self) -> Time;
     /// By how many microseconds the wall clock of this node is off, if it is suspect.
     fn clock_off_us(&self) -> Option<i64>;
-    /// The same, also where the clock is off by too little to be suspect.
+    /// The wall clock's offset in microseconds, even if it is too small to be suspect.
     fn clock_error_us(&self) -> i64;
     /// Cluster time. A decision that rests on it has to be recorded.
     fn clock_us(&self) -> u64;

@@ -9,7 +9,7 @@ use tokio::net::UdpSocket;
 /// An echo request without payload: type, code, checksum, identifier, sequence number. The sequence
 /// number tells our replies from those to other programs.
 const REQUEST_V4: [u8; 8] = [8, 0, 0x83, 0x9d, 0, 0, 0x74, 0x62];
-/// The same for IPv6, whose checksum the kernel computes.
+/// The echo request for IPv6, whose checksum the kernel computes.
 const REQUEST_V6: [u8; 8] = [128, 0, 0, 0, 0, 0, 0x74, 0x62];
 
 /// Whether the host answers one of two requests.

@@ -48,7 +48,8 @@ pub async fn sinfo() -> SurveyResult {
     Ok(read(&call("sinfo", &["--noheader", "--all", "--Node", "--format", &format]).await?))
 }
 
-/// The same with the cell `jobs`. A node's state does not show a job that is suspended.
+/// Queries the nodes, and their jobs for the cell `jobs`. A node's state does not show a suspended
+/// job.
 pub async fn ask_with_jobs() -> SurveyResult {
     let mut nodes = sinfo().await?;
     let counts = count_jobs().await;

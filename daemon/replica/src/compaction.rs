@@ -39,9 +39,8 @@ pub struct Compaction {
 }
 
 impl Compaction {
-    /// Of a node with this raft id, whose log begins behind `floor` and that has this snapshot.
-    /// The snapshot of the start counts: else a node that is often started again would keep its
-    /// whole log.
+    /// The compaction state of a node whose log begins after `floor`. The snapshot from before the
+    /// start counts, or a node that restarts often would keep its whole log.
     pub fn new(own: u64, floor: u64, snapshot: SnapshotPosition) -> Compaction {
         Compaction {
             own,

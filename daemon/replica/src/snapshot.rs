@@ -47,7 +47,7 @@ pub struct Snapshot {
 
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// It could not be written; the older ones are untouched.
+    /// The snapshot could not be written. Older ones are untouched.
     #[error("snapshot {path} could not be written")]
     Write {
         /// Path of the file.
@@ -71,8 +71,8 @@ pub enum SnapshotError {
         /// The part that does not pass.
         what: &'static str,
     },
-    /// A later version wrote it. The one before it is not looked at: that could be older than what
-    /// the log still has.
+    /// A later version wrote the snapshot. No older one is used instead, because the log may no
+    /// longer reach back to it.
     #[error("snapshot {path} has format {found}; this version reads format {FORMAT}")]
     Format {
         /// Path of the file.
@@ -230,9 +230,8 @@ pub struct Loaded {
     pub findings: Vec<Finding>,
 }
 
-/// Loads the newest whole snapshot in `folder`. One that the disk does not give makes way for an
-/// older one, as a damaged one does. Without an older one that is an error: it may be given with
-/// the next start.
+/// Loads the newest intact snapshot in `folder`. An unreadable one is skipped like a corrupt one.
+/// Without an older one that is an error, because the read may succeed at the next start.
 pub fn load<D: Disk>(disk: &mut D, folder: &str) -> Result<Loaded, SnapshotError> {
     let mut loaded = Loaded::default();
     let mut not_given = None;

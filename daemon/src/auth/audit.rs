@@ -70,7 +70,7 @@ struct OpenRecord {
     time: Time,
     object: Option<String>,
     count: u64,
-    /// Of failed logins: whether a login has followed them.
+    /// For failed logins: whether a successful login has followed them.
     is_followed: bool,
 }
 

@@ -28,7 +28,7 @@ pub type CacheKey = [u8; 32];
 pub enum SingleFlightResult {
     /// The credentials were found right some minutes ago.
     Remembered,
-    /// They were verified just now, by this call or by another one at the same time.
+    /// The credentials were just verified, by this call or by a concurrent one.
     Verified(VerifyResult),
 }
 
@@ -53,7 +53,7 @@ pub struct Cache {
 struct Inner {
     /// When each success is forgotten.
     expires: HashMap<CacheKey, u64>,
-    /// The same, oldest first; the number keeps two of one millisecond apart.
+    /// The keys, oldest first. The second number orders those of one millisecond.
     order: BTreeMap<(u64, u64), CacheKey>,
     number: u64,
     flights: HashMap<CacheKey, Arc<OnceCell<VerifyResult>>>,

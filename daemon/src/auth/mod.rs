@@ -51,7 +51,7 @@ const NOTED_WAIT: Duration = Duration::from_millis(200);
 /// The audit trail's name for a login by token.
 const BEARER: &str = "bearer";
 
-/// The user that uid 0 is.
+/// The name of uid 0.
 pub const ROOT: &str = "root";
 
 /// A user as State knows him.

@@ -319,7 +319,7 @@ fn crypt(sha512: bool, rounds: u32, salt: &str, password: &[u8]) -> Option<Strin
         let digest = sha_crypt::sha512_crypt(password, salt, params);
         crypt_text(&digest, (0, 21, 42), |(a, b, c)| (b + 1, c + 1, a + 1), 86)
     } else {
-        // The same with another turn: (0,10,20), (21,1,11), (12,22,2) …
+        // SHA-256 uses another byte order: (0,10,20), (21,1,11), (12,22,2) …
         let digest = sha_crypt::sha256_crypt(password, salt, params);
         crypt_text(&digest, (0, 10, 20), |(a, b, c)| (c + 1, a + 1, b + 1), 43)
     }

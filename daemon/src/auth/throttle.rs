@@ -66,7 +66,7 @@ struct Failures {
 #[derive(Default)]
 pub struct LoginThrottle {
     failures: HashMap<Pair, Failures>,
-    /// The same, oldest first; the number keeps two of one millisecond apart.
+    /// The keys, oldest first. The second number orders those of one millisecond.
     order: BTreeMap<(u64, u64), Pair>,
     number: u64,
     attempts: HashMap<Pair, u32>,

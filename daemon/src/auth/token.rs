@@ -117,7 +117,7 @@ pub fn is_ended(state: &State, id: &str) -> bool {
 /// An invalid token. A client sees all of these as 401.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    /// It has not the form of a token, or its mac does not fit.
+    /// The text is not a token, or its MAC is wrong.
     #[error("it is not a token of this cluster")]
     Foreign,
     /// Its time is over.

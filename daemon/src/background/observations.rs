@@ -25,8 +25,8 @@ pub fn event(engine: &Engine, seen: ObservedEvent) {
     event_after(engine, engine.applied.state().applied, seen);
 }
 
-/// The same for an event that came when this node had applied the entry `after`. Below feature
-/// level 3 events wait in the file.
+/// Spools an event that happened after this node had applied the entry `after`. Below feature level
+/// 3 events wait in the file.
 pub fn event_after(engine: &Engine, after: u64, seen: ObservedEvent) {
     drop(engine.observations.add(after, vec![Observation::Event(seen)]));
 }

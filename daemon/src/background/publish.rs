@@ -20,7 +20,8 @@ use tiebeamd_store::durable;
 
 /// Least time between two files.
 const COALESCE: Duration = Duration::from_millis(100);
-/// It rests this many times as long as a file took: a twentieth of a core.
+/// After writing a file the publisher pauses this many times as long, so it uses a twentieth of a
+/// core.
 const PUBLISH_REST: u32 = 19;
 /// The interval for comparing the file with the published content.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);

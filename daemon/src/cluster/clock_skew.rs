@@ -169,7 +169,7 @@ fn median(state: &State, ahead_us: &BTreeMap<u32, i64>) -> Option<i64> {
     let voters = state.voters().filter_map(|(node, _)| ahead_us.get(&node).copied());
     let mut voters: Vec<i64> = voters.collect();
     voters.sort_unstable();
-    // Of an even number the lower one: the two in the middle differ only if the halves do.
+    // For an even number of voters, the lower of the two middle values is the median.
     (voters.len() >= QUORUM).then(|| voters[(voters.len() - 1) / 2])
 }
 

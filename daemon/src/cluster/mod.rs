@@ -205,7 +205,7 @@ impl Cluster {
 
     /// The connections to the others, once they are there.
     pub fn connect(&self, peers: Arc<Peers>) {
-        // It is called once, at the start.
+        // This function is called only once, at the start.
         let _ = self.peers.set(peers);
     }
 
@@ -436,7 +436,8 @@ impl Cluster {
         }
     }
 
-    /// The same before this process ends at once. Returns the time that the words need to leave.
+    /// Broadcasts a fatal error just before the process exits. Returns the time that the frame
+    /// needs to leave.
     pub fn broadcast_fatal_error(&self, why: &str) -> Duration {
         self.broadcast_stop_reason(why);
         if self.others().is_empty() { Duration::ZERO } else { WORDS_WAIT }
@@ -460,7 +461,7 @@ impl Cluster {
         self.role.borrow().leader == Some(raft_id)
     }
 
-    /// Tells the members what each of them has.
+    /// Sends every member the durable ranges of all members' histories.
     pub fn broadcast_durable_ranges(&self, histories: &Histories) {
         let Some(peers) = self.peers.get() else { return };
         let frame = histories.encode();

@@ -30,7 +30,8 @@ pub struct MemberReport {
     pub feature_level: u64,
     /// The number of the cluster key that State names, if it is here; else 0.
     pub key: u64,
-    /// Whether it is its last one: the node stops, and is not to be waited for.
+    /// Whether this is the node's last report before it stops. The master no longer waits for it
+    /// then.
     pub leaving: bool,
     /// Whether it cannot lead now: it has a gap in its history, no hot index, or a full disk.
     pub cannot_lead: bool,

@@ -82,7 +82,7 @@ impl Cluster {
         self.request_peer_limited(member, request, limit, ANSWER_BYTES_MAX).await
     }
 
-    /// The same, for an answer of at most so many bytes.
+    /// Sends a request to a peer, with a size limit for the response.
     ///
     /// # Errors
     /// As [`Cluster::request_peer`].

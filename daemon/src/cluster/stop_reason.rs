@@ -7,7 +7,7 @@ use tiebeam_proto::time::Time;
 
 /// A member's stop reason is valid for this long.
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// That somebody stops it counts for so long: then it is gone, or has come back.
+/// A normal stop notice is valid for this long. By then the member is gone or back.
 const STOPS_FOR: Duration = Duration::from_millis(1_500);
 /// Bytes of a reason: it becomes a record.
 const TEXT_BYTES_MAX: usize = 300;

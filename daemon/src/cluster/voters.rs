@@ -19,7 +19,8 @@ pub fn affinity(state: &State, node: u32) -> i64 {
     value.and_then(|value| value.as_i64()).unwrap_or(1)
 }
 
-/// Whether a node may lead by its affinity. If no voter may, each may: there has to be a master.
+/// Whether a node's affinity allows it to lead. If no voter's does, every voter may lead, because
+/// there must be a master.
 pub fn may_lead(state: &State, node: u32) -> bool {
     affinity(state, node) > 0 || state.voters().all(|(voter, _)| affinity(state, voter) == 0)
 }

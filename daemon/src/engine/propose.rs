@@ -4,8 +4,8 @@ use super::Engine;
 use crate::cluster::rpc;
 use tiebeam_core::proposal::{Body, Header, Proposal};
 
-/// Proposes what this node itself has to say, wherever the master is. False if it is not known
-/// to be in the log: to be said again.
+/// Proposes this node's own entry through the master. Returns false if the entry may not be in the
+/// log, so that the caller retries.
 pub async fn propose_via_master(engine: &Engine, body: Body) -> bool {
     if engine.is_master() {
         return engine.proposer.propose(body).await.is_ok();
@@ -17,7 +17,7 @@ pub async fn propose_via_master(engine: &Engine, body: Body) -> bool {
     let mut role = engine.role.clone();
     tokio::select! {
         told = engine.cluster.request_peer(master, sent, rpc::ANSWER_WAIT) => told.is_ok(),
-        // One that stands still says nothing, and another one waits for it.
+        // A hung master never responds, so stop waiting when the leader changes.
         _ = role.wait_for(|role| role.leader != Some(master)) => false,
     }
 }

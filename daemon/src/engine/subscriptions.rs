@@ -114,7 +114,7 @@ impl Filter {
             EventBody::Stage { job, .. } => ("stage", job),
             EventBody::Command { job, .. } => ("command", job),
             EventBody::Config { job, .. } => ("config", job),
-            // They are about no job: asking for the kind is asking for them.
+            // These events belong to no job, so only the filter's kinds select them.
             EventBody::Node { .. } => return self.kinds.contains("node"),
             EventBody::Cluster { .. } => return self.kinds.contains("cluster"),
             EventBody::Master { .. } => return self.kinds.contains("master"),
@@ -211,7 +211,8 @@ impl Subscriptions {
             let text = format!("you have {PER_USER_MAX} subscriptions already");
             return Err(RpcError::new(ErrorCode::TooBusy, text).hint("end some with unsubscribe"));
         }
-        // Of another process no client may find its own: it would be another one's.
+        // Ids start at a random number, so that an id from an earlier process never matches another
+        // client's subscription.
         let number = crate::local::keys::cluster::random::<8>().map_err(|_| no_number())?;
         let id = format!("s{}", tiebeam_proto::canonical::hex(&number));
         let subscription = Subscription { user: user.to_owned(), filter, at, used: Instant::now() };

@@ -69,7 +69,7 @@ impl VolatileResults {
     /// Keeps a result of `user`; the oldest ones go for it. Those that were `answered` with do not
     /// drive out those of which the caller has only the id so far.
     pub fn keep(&self, user: &str, result: &ResultObject, answered: bool) {
-        // One that is no JSON could not be answered either.
+        // A result that cannot be serialized could not be returned either.
         let Ok(json) = serde_json::to_vec(result) else { return };
         let (user, id) = (user.to_owned(), result.result_jobid.clone());
         let one = One { made: Instant::now(), user, id, json };

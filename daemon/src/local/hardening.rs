@@ -137,7 +137,7 @@ pub fn take_folder(folder: &Path) -> Result<DataLock, HygieneError> {
         }
         Err(TryLockError::Error(source)) => return Err(failed(source)),
     }
-    // It is for a message only; on a full disk there is no room for it.
+    // The holder's id only serves an error message, so a failed write on a full disk is ignored.
     let _ = note_holder(&mut file);
     Ok(DataLock { _file: file })
 }

@@ -177,7 +177,7 @@ impl ObservationSpool {
         })
     }
 
-    /// Lets go of the rows that State has.
+    /// Drops the rows that State has recorded.
     pub fn forget(&self, mark: Option<&ObservationCursor>) {
         let mut waiting = self.waiting();
         let known = mark.filter(|mark| mark.file == waiting.file).map_or(0, |mark| mark.number);

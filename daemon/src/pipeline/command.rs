@@ -32,7 +32,8 @@ pub async fn run(
     let plain =
         serde_json::to_value(&request).map_err(|error| failed("write a command", &error))?;
     let plain = zeroize::Zeroizing::new(canonical::to_vec(&plain));
-    // Of the plain text, `stdin` and `env` with it: nobody is to guess them from State.
+    // The digest is keyed, because it covers `stdin` and `env`, which must not be guessable from
+    // State.
     let digest = engine.keys.cluster.digest(&plain);
     let (command, begun) = ((sequence, request.key.as_str()), Instant::now());
     loop {

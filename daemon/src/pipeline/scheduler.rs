@@ -151,7 +151,8 @@ async fn plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
             biased;
             plan = &mut function => {
                 let (state, now_us) = (engine.applied.state(), now_us(engine));
-                // It may have ended because it is to stop, which was not looked at here since.
+                // The function may have ended because of a cancel or deadline that this driver has
+                // not seen yet.
                 run.is_stopping(&state, now_us);
                 return run.ended(&state, now_us, plan);
             }

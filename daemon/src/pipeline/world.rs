@@ -63,7 +63,7 @@ const HAND_OVER_MARGIN: Duration = Duration::from_millis(200);
 pub struct WorldFacts {
     /// The seed of the commitments' salts.
     pub nonce: String,
-    /// Of a job that is in State and may run commands.
+    /// Present for a job that is in State and may run commands.
     pub live: Option<LiveJob>,
 }
 
@@ -357,7 +357,7 @@ impl History for JobWorld {
                 return Err(unknown());
             }
         }
-        // One in the gap before a new incarnation never was.
+        // A revision in the gap before a new incarnation never existed.
         if at == revision { Ok(tree) } else { Err(unknown()) }
     }
 

@@ -276,7 +276,7 @@ impl Cluster {
         let request = json!({"nid": id, "role": "voter"});
         let made = self.exec("node_token", request)?;
         let token = made["token"].as_str().unwrap_or_default();
-        // It has room for a token, so nobody need read it yet.
+        // The pipe's buffer holds a whole token, so the write does not block.
         let (input, mut output) = std::io::pipe().map_err(io("make a pipe"))?;
         writeln!(output, "{token}").map_err(io("hand the token over"))?;
         let master = self.nodes.first().map(|node| node.address.clone()).unwrap_or_default();

@@ -148,7 +148,8 @@ pub(crate) fn check_names(asked: &Init) -> Result<(), InitError> {
     if asked.listen.ip().is_unspecified() && asked.advertise.is_none() {
         return name("--advertise HOST:PORT is needed when --listen is every address");
     }
-    // It goes into State and the certificate, where the settings' own check comes too late.
+    // Validate the address now, because it goes into State and the certificate before the settings
+    // are checked.
     if asked.advertise.as_deref().is_some_and(|text| settings::host_and_port(text).is_none()) {
         return name("--advertise must be HOST:PORT");
     }

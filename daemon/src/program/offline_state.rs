@@ -156,7 +156,7 @@ impl OfflineState {
         let newest = loaded.snapshot.ok_or(OfflineStateError::NoSnapshot { floor })?;
         let mark = newest.meta.mark;
         if mark.index >= floor && !has(&log, mark) {
-            // It came from a leader; the next start begins the log anew behind it.
+            // The snapshot came from a leader, and the next start resets the log to it.
             log.hard_state.commit = mark.index;
             log = Recovered { floor: mark, entries: Vec::new(), ..log };
         }
@@ -186,8 +186,8 @@ impl OfflineState {
         self.log.last().index
     }
 
-    /// Up to where the files themselves say that entries are committed. A snapshot is only ever
-    /// taken of what is.
+    /// The highest index that the files prove committed. A snapshot only ever covers committed
+    /// entries.
     pub fn known_committed(&self) -> u64 {
         self.newest.meta.mark.index.max(self.log.hard_state.commit)
     }

@@ -292,7 +292,7 @@ impl Service for ClientService {
         if settings.rpc.hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host)) {
             return true;
         }
-        // Every request comes through here: the nodes are looked at where they are.
+        // Every request passes here, so the nodes are read in place without a copy.
         let state = self.engine().applied.state();
         let nodes = state.config.at(&["nodes"]).and_then(|nodes| nodes.as_map());
         let mut nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());

@@ -211,7 +211,7 @@ enum Try {
 async fn ask_master(engine: &Arc<Engine>, call: &Call, forwarded: &mut Forwarded) -> Try {
     let cluster = &engine.cluster;
     if engine.is_master() {
-        // It became the master itself meanwhile: the service runs the call here.
+        // This node became the master meanwhile, so the service runs the call here.
         let text = "the master moved to this node";
         return Try::Answered(Err(RpcError::new(ErrorCode::NoMaster, text)));
     }

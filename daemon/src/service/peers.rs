@@ -57,7 +57,7 @@ impl PeerHandler {
 
     /// Opens it for requests.
     pub fn open(&self, engine: &Arc<Engine>) {
-        // It is called once, at the start.
+        // This function is called only once, at the start.
         let _ = self.engine.set(Arc::downgrade(engine));
     }
 }

@@ -103,7 +103,7 @@ impl AppliedState {
     /// Cluster time in microseconds: State's, and what has passed here since it was applied, which
     /// the next entry will carry. In an idle cluster no entry carries the time on.
     pub fn clock_us(&self) -> u64 {
-        // Both of one moment: else what has passed would count twice, or not at all.
+        // Read both under one lock, or the elapsed time would count twice or not at all.
         let shown = lock(&self.shown);
         let passed = shown.elapsed().as_micros();
         self.state().clock_us.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))

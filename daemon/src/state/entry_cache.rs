@@ -60,8 +60,8 @@ impl EntryCache {
         index.min(self.floor)
     }
 
-    /// State has applied up to here: up to where entries are to be forgotten, if any are. `awaited`
-    /// if a member was offered a snapshot of late, or waits for one.
+    /// Takes the applied index, and returns the index up to which entries can be dropped. `awaited`
+    /// says that a member was recently offered a snapshot, or waits for one.
     pub fn applied(&mut self, index: u64, awaited: bool) -> Option<u64> {
         let times = if awaited { AWAITED } else { 1 };
         let mut floor = self.floor;

@@ -73,7 +73,7 @@ impl CompactionBacklog {
     }
 }
 
-/// Something that is so or not: since when, if it is.
+/// The time since which a condition holds, if it does.
 #[derive(Default)]
 pub struct ConditionSince(Mutex<Option<Instant>>);
 
@@ -91,7 +91,7 @@ impl ConditionSince {
     }
 }
 
-/// Something that is tried again until it is there: when that last failed, if it did.
+/// The time of the last failure of an operation that is retried.
 #[derive(Default)]
 pub struct RetryState(Mutex<Option<Instant>>);
 

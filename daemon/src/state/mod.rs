@@ -91,7 +91,7 @@ type Farewell = Box<dyn Fn(&str) -> Duration + Send + Sync>;
 /// Has `tell` called with the reason before this process ends because it cannot go on.
 /// `tell` returns the time that its words need to leave.
 pub fn before_a_stop(tell: impl Fn(&str) -> Duration + Send + Sync + 'static) {
-    // It is called once, at the start.
+    // This function is called only once, at the start.
     let _ = FAREWELL.set(Box::new(tell));
 }
 

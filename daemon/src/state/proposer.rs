@@ -30,7 +30,7 @@ pub enum ProposeError {
     /// It is longer than an entry of the log may be.
     #[error("the proposal is longer than an entry of the log may be")]
     TooLong,
-    /// It was proposed, and whether it took effect is not known here.
+    /// The entry was proposed, and this node does not know whether it took effect.
     #[error("whether the call took effect is not known")]
     Unknown,
 }
@@ -63,7 +63,7 @@ pub type ProposalResult = Result<ApplyResult, ProposeError>;
 pub struct PendingProposal {
     /// The entry's bytes.
     pub payload: Vec<u8>,
-    /// The same, so that this node need not decode it again.
+    /// The decoded proposal, so that this node need not decode it again.
     pub proposal: Arc<Proposal>,
     pub reply: oneshot::Sender<ProposalResult>,
     /// The change of membership whose context it is, if it is one.
@@ -130,7 +130,7 @@ pub trait Inbox: Send + Sync {
     fn put(&self, request: Request) -> bool;
 }
 
-/// Proposes and asks. Cheap to share.
+/// The handle for proposals and read indexes. It is cheap to clone.
 pub struct Proposer {
     inbox: Box<dyn Inbox>,
     node: u32,

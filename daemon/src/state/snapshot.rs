@@ -27,7 +27,7 @@ const EVERY_ENTRIES: u64 = 100_000;
 /// Entries between two snapshots when they are cheap: what is replayed at a start then takes about
 /// 100 ms, at some 40 µs an entry.
 const CHEAP_ENTRIES: u64 = 2_500;
-/// The same in bytes of log, for few large entries.
+/// The log bytes between two cheap snapshots, for the case of few large entries.
 const CHEAP_BYTES: u64 = 2 << 20;
 /// Snapshots that come earlier may take this part of the time: 1 in 20.
 const CHEAP_SHARE: u32 = 20;
@@ -101,8 +101,8 @@ impl Snapshotter {
         }
     }
 
-    /// Whether a snapshot before its time costs little. After a replay it does: a node that is
-    /// killed again and again would have more to replay each time.
+    /// Whether an early snapshot is worth taking. After a replay it is, or a node that is killed
+    /// repeatedly would replay more each time.
     fn is_cheap(&self, applied: u64) -> bool {
         let took = Duration::from_micros(self.took_us.load(Ordering::Relaxed));
         let pause = (took * CHEAP_SHARE).max(CHEAP_PAUSE);

@@ -269,8 +269,7 @@ fn plain(text: &str) -> bool {
         && !WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
-/// The same where the text is the rest of a line, for which a person reads it: it may hold more
-/// than a job file leaves without quotes.
+/// Whether a string can go unquoted as the rest of a line. This allows more than a job file does.
 fn plain_line(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
         && text.chars().all(|letter| matches!(letter, ' '..='~') || letter.is_alphanumeric())

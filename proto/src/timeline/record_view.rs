@@ -229,7 +229,7 @@ impl Seen {
         self.result.result_desc = None;
     }
 
-    /// Whether it is a look that went well: it decided nothing.
+    /// Whether this is a successful read, which changed nothing.
     pub fn is_look(&self) -> bool {
         self.kind == Some(Kind::Read) && self.outcome == Some(Outcome::Ok)
     }

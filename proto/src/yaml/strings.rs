@@ -88,7 +88,7 @@ fn is_number_like(word: &str) -> bool {
     word.contains(['e', 'E', '.']) && word.parse::<f64>().is_ok_and(f64::is_finite)
 }
 
-/// The same number as [`super::plain`] reads one: with a dot, and with a sign in its exponent.
+/// Spells a number so that [`super::plain`] reads it: with a dot, and with a sign in its exponent.
 fn number_spelling(word: &str) -> String {
     let (mantissa, exponent) = word.split_once(['e', 'E']).unwrap_or((word, ""));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));

@@ -144,8 +144,8 @@ impl State {
         }
     }
 
-    /// Whether a job was ended in doubt of commands of which all ends are in State by now: its
-    /// master had not seen the last one, and decides again.
+    /// Whether a job ends in doubt although State now has all its commands' results. Its master
+    /// missed the last one, and must decide again.
     fn doubt_is_settled(&self, finish: &Finish) -> bool {
         let Some(job) = self.jobs.get(&finish.job).filter(|_| !finish.plan.open.is_empty()) else {
             return false;

@@ -39,7 +39,8 @@ impl State {
         let key = &mut self.shared_key;
         match step {
             KeyStep::Made { number, print } => {
-                // One that was made and is not used may be lost with its maker.
+                // A new key that is not in use yet may be lost with the node that made it, so it
+                // may be replaced.
                 if *number > key.number && (key.due || (key.number > 0 && !key.used)) {
                     (key.number, key.print) = (*number, print.clone());
                     (key.used, key.due) = (false, false);

@@ -162,7 +162,7 @@ impl State {
             entry.due();
             return ApplyResult::Cancel(if cancel.late { "too_late" } else { "cancelled" });
         }
-        // One that has begun meanwhile is stopped at its deadline by who runs it.
+        // A job that has started meanwhile is stopped at its deadline by its own driver.
         if cancel.late || !self.running.contains(&cancel.job) {
             return ApplyResult::Cancel("too_late");
         }

@@ -55,7 +55,7 @@ impl Element {
 /// A package's checksum, in hex and lower case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Checksum {
-    /// Newer catalogs have this.
+    /// The digest in newer catalogs.
     Sha256(String),
     /// All that older catalogs have.
     Md5(String),

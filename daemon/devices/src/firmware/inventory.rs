@@ -98,7 +98,7 @@ impl Inventory {
         Some(format!("its BMC has the task {} open ({})", open.path, open.said))
     }
 
-    /// The same with the way out, for a BMC that is to get an image.
+    /// The task that blocks an update, with the way out.
     pub fn blocking_task(&self) -> Option<String> {
         let way_out =
             if self.can_clear_queue { "; firmware_queue_clear deletes a stuck one" } else { "" };

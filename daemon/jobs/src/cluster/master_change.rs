@@ -46,7 +46,7 @@ async fn master_change(run: Run) -> Result<Value, JobError> {
     Err(JobError::failed("the job goes on on the new master"))
 }
 
-/// The voters that may, in the caller's order.
+/// The voters that may become the master, in the caller's order.
 fn candidates(run: &Run) -> Result<Vec<u32>, JobError> {
     let Some(selectors) = run.param("nids").and_then(Value::as_array) else {
         return match run.state().voters().count() {

@@ -44,7 +44,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(node_add(run)),
 };
 
-/// The same job with what the endpoint knows of the node.
+/// `node_add` as the join endpoint runs it, with its facts about the node.
 pub static NODE_JOIN: Job = Job {
     declaration: Declaration {
         params: &[

@@ -32,7 +32,7 @@ async fn node_demote(run: Run) -> Result<Value, JobError> {
     if !member_role.voter {
         let role = State::node_path(node).child("role");
         if run.get(&role) == Some(json!("voter")) {
-            // It has not caught up yet; now it will not be made a voter when it has.
+            // The node is still catching up. With this role it is not promoted afterwards.
             run.set(&role, json!("learner"))?;
             return Ok(json!({"nid": node, "voters": state.voters().count()}));
         }

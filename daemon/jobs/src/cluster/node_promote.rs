@@ -8,7 +8,7 @@ use tiebeam_core::declaration::{Declaration, Param};
 use tiebeam_core::member::MemberChange;
 use tiebeam_core::member::NodeState;
 
-/// Milliseconds between two looks at how far the node is.
+/// The interval for polling the node's progress, in milliseconds.
 const POLL_EVERY_MS: u64 = 200;
 /// Looks before the job gives up: a minute.
 const POLLS_MAX: u32 = 300;

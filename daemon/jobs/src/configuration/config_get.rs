@@ -46,7 +46,7 @@ pub(crate) fn tree_at(run: &Run, revision: Option<u64>) -> Result<Tree, JobError
     }
 }
 
-/// The same as values alone, as a rollback puts them in place: secrets are commitments.
+/// The configuration as plain values for a rollback, with digests in the place of secrets.
 pub(crate) fn values_at(run: &Run, revision: Option<u64>) -> Result<Tree, JobError> {
     let values = tree_at(run, revision)?.root().to_value();
     Ok(Tree::new().set(&Path::root(), &values, 0)?)

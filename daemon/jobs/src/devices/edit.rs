@@ -60,8 +60,8 @@ fn edited(state: &State, params: &Params, edit: Edit) -> Result<(Registry, Edite
     }
 }
 
-/// The edit of one registered device without a look at the others, if it leaves alone what the
-/// rules among devices are about: names, BMC and outlets.
+/// Edits one registered device without validating the whole registry. That is allowed if the edit
+/// changes no name, BMC or outlet, because only those have rules across devices.
 fn edited_alone(state: &State, params: &Params, edit: Edit) -> Option<(Registry, Edited)> {
     let [name] = &params::texts(params, "devices")[..] else { return None };
     state.config.at(&["devices", name])?;

@@ -15,7 +15,7 @@ pub(crate) const DEVICES: Param = Param::mandatory(
     ParamType::Lines,
     "names, ranges such as n[01-20], `all`, `group:g`, `label=value`, `maker=GIGA*`, `!not-these`",
 );
-/// The same where it may be left out and then means all.
+/// `devices` as an optional parameter, whose default is all devices.
 pub(crate) const DEVICES_OR_ALL: Param = Param { mandatory: false, ..DEVICES };
 
 /// A text parameter; empty if it was not given.

@@ -48,7 +48,7 @@ struct Memory {
 pub enum BmcOperation<'a> {
     /// Power and health, as cheaply as possible.
     Glance,
-    /// The same, and certainly which machine it is.
+    /// Reads the status, and always the machine's identity.
     Identify,
     /// The same, and a key without a pin is taken.
     Trust,

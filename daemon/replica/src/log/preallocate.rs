@@ -108,8 +108,8 @@ impl SegmentAllocator {
         let filled = write_zeros(disk, filling.file, filling.filled..filling.filled + part)
             .and_then(|()| disk.sync(filling.file));
         if let Err(error) = filled {
-            // Begun anew with the next step: after a failed sync nothing is known of the file. On a
-            // full disk what it took is needed for more than a spare.
+            // The next step starts a new file, because the content is unknown after a failed sync.
+            // On a full disk the space is needed elsewhere.
             disk.close(filling.file);
             let _ = disk.remove(&filling.path);
             return Err(error);

@@ -44,8 +44,8 @@ impl Node {
         let membership = self.membership.clone();
         self.outputs.push(Output::MembersChanged { index, membership });
         if self.leads() && !self.membership.voters.contains(&self.settings.raft_id) {
-            // It was elected with the entry of its own removal in its log. Raft would lead on, and
-            // panic when its next write is done.
+            // This node was elected with its own removal in its log. Raft would keep leading, and
+            // panic after the next write.
             self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);
         }
     }

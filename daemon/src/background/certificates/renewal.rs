@@ -57,7 +57,7 @@ pub enum RenewalError {
     /// This node does not have the key of the authority.
     #[error("this node does not have the authority's key yet")]
     NoAuthority,
-    /// It is asked for by somebody whom State does not know with that key.
+    /// State has no member with the requester's key.
     #[error("the request is not by the member's own key")]
     NotAMember,
     /// Dates would be made from a wall clock that is not believed.

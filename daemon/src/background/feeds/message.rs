@@ -100,7 +100,7 @@ impl Message {
         self.text_with(|detail| detail)
     }
 
-    /// The same, with `quote` applied to each detail that a user or a program has written.
+    /// The text for people, with `quote` applied to each detail that a user or a program wrote.
     pub fn text_with(&self, quote: impl Fn(String) -> String) -> String {
         let details = [("", "error"), ("", "text"), ("Reason: ", "reason")].into_iter();
         let details = details.filter_map(|(label, key)| {

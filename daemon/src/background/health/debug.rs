@@ -92,8 +92,8 @@ fn records(history: &History, from: Time, to: Time) -> String {
         let (line, is_near) = match history.record(index) {
             Ok(Some(record)) => {
                 let facts = IndexFields::of(&record.canonical);
-                // They are in the order of the log: a master's clock may have been behind for a
-                // while. One without a time is of a later version.
+                // Records are in the log's order, and a master's clock may have been behind for a
+                // while. A record without a time is from a later version.
                 let is_near = facts.ended == 0 || facts.ended >= from.0;
                 let line = String::from_utf8_lossy(&record.canonical).into_owned();
                 ((is_near && facts.begun <= to.0).then_some(line), is_near)

@@ -70,7 +70,7 @@ impl AffinityBalancer {
                 "a voter with a higher affinity gets the place"
             );
             engine.proposer.transfer(Some(next));
-            // One that does not take it is tried again only after the same time.
+            // A voter that does not take over is tried again only after the same delay.
             self.ready = Ready::default();
         }
     }

@@ -153,7 +153,7 @@ pub async fn lead(engine: Arc<Engine>) {
     }
 }
 
-/// It is on this disk before anybody hears of it.
+/// Creates the key, and makes it durable before any member learns of it.
 async fn make(engine: &Engine, named: &SharedKey) {
     let made = engine.keys.cluster.successor(named.number).and_then(|key| {
         let number = key.newest();

@@ -214,7 +214,7 @@ impl Reconciler {
         self.refresh_peers(&state);
     }
 
-    /// Keeps the connections as the members are.
+    /// Opens and closes peer connections to match the membership.
     fn refresh_peers(&mut self, state: &State) {
         let nodes = state.config.revision_at(&nodes_path());
         let members = || state.members.iter().map(|(node, member)| (*node, member.clone()));

@@ -201,7 +201,7 @@ fn put_in_place(
         .map_err(InstallError::Damaged)
         .and_then(|whole| tiebeam_core::snapshot::decode(&whole.body).map_err(InstallError::State));
     let state = state.inspect_err(|_| {
-        // It is of no use: the next try begins anew.
+        // Delete the invalid file, so that the next attempt starts anew.
         let _ = std::fs::remove_file(data.join(name));
     })?;
     let path = snapshot::snapshot_path(SNAPSHOT_FOLDER, mark.index);

@@ -101,7 +101,7 @@ async fn review(engine: &Arc<Engine>, tries: &mut Tries) {
     let sorted = tokio::task::spawn_blocking(move || sort_out(&sorter)).await;
     let own = sorted.unwrap_or_default();
     let asked = online(engine).into_iter().map(|member| async move {
-        // One that does not tell is not known to lack anything.
+        // A member that does not respond is not assumed to lack anything.
         Some((member, blobs_of(&engine.cluster, member).await.ok()?))
     });
     let lists: BTreeMap<u64, BTreeSet<String>> =

@@ -26,8 +26,8 @@ use tokio::time::Instant;
 pub(super) const HOLDERS: usize = 3;
 /// Longest time that the end of a command waits for its copies.
 const SPREAD_WAIT: Duration = Duration::from_secs(8);
-/// The same if its job is to stop: with the time that the command gets for that it is less than the
-/// time after which the job ends without knowing how the command did.
+/// The shorter replication timeout for a job that is being stopped. Together with the command's own
+/// stop time it must stay below the job's grace period.
 const SPREAD_WAIT_STOPPED: Duration = Duration::from_millis(500);
 /// After this time further members are asked beside those that have not answered.
 const SLOW_AFTER: Duration = Duration::from_secs(4);
@@ -164,7 +164,7 @@ pub(super) async fn request_replica(
     asked.is_ok()
 }
 
-/// Of many jobs that name a blob those that are archived become one line.
+/// Shortens a blob's references by summarising its archived jobs in one line.
 fn shorten(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<(), BlobError> {
     if all.jobs().len() <= NAMED_MAX {
         return Ok(());
@@ -264,7 +264,7 @@ pub async fn piece_of(
     let is_exact = !command.truncated && command.holders.is_empty();
     let digest = command.output_sha256.as_deref().filter(|digest| is_digest(digest));
     let Some(digest) = digest.filter(|_| !is_exact) else {
-        // Of a truncated output without a digest nothing was kept.
+        // A truncated output without a digest was not stored.
         let kept = if is_exact { command.output.as_bytes() } else { &[] };
         let from = usize::try_from(from).unwrap_or(usize::MAX).min(kept.len());
         let rest = kept.get(from..).unwrap_or_default();

@@ -42,7 +42,7 @@ pub struct Link {
     made: Instant,
     /// Microseconds from `made` to when it was last heard, plus one; 0 if it never was.
     heard: AtomicU64,
-    /// Its format plus one; 0 if it is not known.
+    /// The peer's wire format number plus one; 0 if it is not known.
     format: AtomicU32,
     outage_reported: AtomicBool,
     /// It said that it stops.
@@ -126,7 +126,7 @@ impl Link {
         self.denies.store(denied, Ordering::Relaxed);
     }
 
-    /// Whether it last said that this node is no member.
+    /// Whether the peer last denied that this node is a member.
     pub fn denies(&self) -> bool {
         self.denies.load(Ordering::Relaxed)
     }
@@ -143,12 +143,12 @@ impl Link {
         Some(self.made + Duration::from_micros(micros))
     }
 
-    /// It said that it stops, or, with `false`, it is there again.
+    /// Records that the peer announced its stop, or with `false` that it is back.
     pub fn note_left(&self, left: bool) {
         self.left.store(left, Ordering::Release);
     }
 
-    /// Whether it said that it stops, and has not come back.
+    /// Whether the peer announced its stop and has not come back.
     pub fn has_left(&self) -> bool {
         self.left.load(Ordering::Acquire)
     }
@@ -164,7 +164,7 @@ impl Link {
         u16::try_from(format).ok()
     }
 
-    /// Whether an outage begins with this; false if it was said already.
+    /// Marks the peer as unreachable. Returns false if that was already reported.
     pub fn outage_begins(&self) -> bool {
         !self.outage_reported.swap(true, Ordering::AcqRel)
     }

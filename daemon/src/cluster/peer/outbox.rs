@@ -46,7 +46,7 @@ struct Waiting {
     /// Whether the writer was woken for the frames that wait.
     woken: bool,
     frames: Vec<Frame>,
-    /// Of the frames that wait and of those that the writer took and has not written yet.
+    /// The bytes of queued frames, and of those that the writer has taken and not yet written.
     bytes: usize,
 }
 

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 /// The timeout of a lookup. It allows for two dead nameservers.
 const LOOK_UP: Duration = Duration::from_secs(15);
-/// The same where it is known to which number the name led last.
+/// The shorter timeout of a lookup, when an earlier result can serve instead.
 const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);
 
 /// A look-up, and for which address.

@@ -31,7 +31,7 @@ pub fn spawn_thread(stop: CancellationToken) -> io::Result<Handle> {
 /// A TCP socket that belongs to a runtime, or is on its way to another.
 #[derive(Debug)]
 pub enum Socket {
-    /// It can be used on the runtime on which it was bound.
+    /// A socket that works only on the runtime on which it was registered.
     Bound(TcpStream),
     /// It can only be bound.
     Moving(std::net::TcpStream),

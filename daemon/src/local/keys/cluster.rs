@@ -77,7 +77,7 @@ impl ClusterKeys {
         ClusterKeys::made(1)
     }
 
-    /// The same keys and a new one, for new values: a node was removed, and it has the old one.
+    /// These keys and a new one for new values. A removed node still has the old key.
     ///
     /// # Errors
     /// The system gives no random bytes, or there are too many keys.

@@ -241,7 +241,7 @@ impl Keys {
         if is_here { named.number } else { 0 }
     }
 
-    /// The key of this number, whether it is in use or not, with those before it that are.
+    /// The key with this number, used or not, together with the earlier keys.
     pub fn up_to(&self, number: u32) -> Option<ClusterKeys> {
         self.cluster.up_to(number).or_else(|| {
             let next = self.next.load_full()?.up_to(number)?;
@@ -262,8 +262,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Uses the key that State names from now on, if it is here and waits for that. Says whether
-    /// it does.
+    /// Activates the key that State names, if this node has it pending. Returns whether it did.
     ///
     /// # Errors
     /// It cannot be written.

@@ -7,9 +7,9 @@
 /// The syntax of a value in an environment variable or flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// As it is.
+    /// A string.
     Text,
-    /// As it is; empty means "not set".
+    /// A string, where an empty one means "not set".
     Optional,
     /// `true` or `false`, nothing else.
     Bool,

@@ -163,7 +163,8 @@ pub struct History {
 pub struct Disk {
     /// Free bytes below which no job is taken that changes something.
     pub free_bytes_min: Size,
-    /// The same in percent of the file system; the larger of both holds.
+    /// The minimum of free space in percent of the file system. The larger of the two minimums
+    /// counts.
     pub free_percent_min: u8,
     /// Bytes of the reserve file; 0 for none.
     pub reserve_bytes: Size,

@@ -266,8 +266,8 @@ impl BackupWriter {
     }
 }
 
-/// Gives the file its name, but never in the place of one that came meanwhile: a second link does
-/// that, where there are links.
+/// Renames the file without replacing one that appeared meanwhile. A hard link gives that guarantee
+/// where the file system has links.
 fn name_it(temporary: &Path, path: &Path) -> io::Result<()> {
     match std::fs::hard_link(temporary, path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -389,7 +389,7 @@ fn read_manifest(text: &[u8]) -> (Option<u32>, Option<Manifest>) {
     (format, serde_json::from_slice(text).ok())
 }
 
-/// Whether a name is one that a backup has: nothing is ever unpacked to another place.
+/// Whether this is the name of a backup's entry. Nothing else is ever unpacked.
 fn is_part(name: &str) -> bool {
     let digits = |text: &str| text.len() == 20 && text.bytes().all(|byte| byte.is_ascii_digit());
     let is_hex = |text: &str| {

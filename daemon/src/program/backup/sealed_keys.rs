@@ -33,7 +33,7 @@ pub enum SealedKeysError {
     /// The passphrase is too short.
     #[error("the first line of {} must be a passphrase of 12 bytes or more", .0.display())]
     Passphrase(PathBuf),
-    /// The part is not what a backup has.
+    /// The entry has the wrong format.
     #[error("the keys in the backup cannot be read: {0}")]
     Form(&'static str),
     /// The passphrase is another one.

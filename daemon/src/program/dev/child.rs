@@ -106,7 +106,7 @@ impl Signals {
     }
 }
 
-/// Whether whoever started this process wants it to go on without its terminal, as `nohup` does.
+/// Whether this process was started to survive its terminal, as by `nohup`.
 fn outlives_its_terminal() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -130,7 +130,7 @@ async fn stop(
     signal: Option<Signal>,
 ) -> std::io::Result<ExitStatus> {
     if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
-        // It may have ended just now.
+        // The child may have ended just now.
         let _ = kill(Pid::from_raw(pid), signal);
     }
     match tokio::time::timeout(STOP_WAIT, child.wait()).await {
@@ -152,7 +152,7 @@ impl Running {
         console: Option<&std::path::Path>,
     ) -> Result<Running, DevError> {
         if UnixStream::connect(data.join(crate::program::run::SOCKET)).is_ok() {
-            // It would answer in the place of the new one, whose log is its own, too.
+            // The running daemon would respond instead of the new one, and share its log.
             return Err(DevError::Runs(data));
         }
         let mut options = std::fs::File::options();
@@ -240,7 +240,7 @@ pub fn stop_all(nodes: &mut [Running]) {
     for node in nodes.iter_mut() {
         let runs = !matches!(node.child.try_wait(), Ok(Some(_)));
         if let (true, Ok(pid)) = (runs, i32::try_from(node.child.id())) {
-            // It may have ended just now.
+            // The child may have ended just now.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
     }

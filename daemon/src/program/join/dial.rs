@@ -41,7 +41,7 @@ pub enum DialError {
     /// It took too long.
     #[error("{0} did not answer in time")]
     Late(String),
-    /// It is not a node of the cluster that was meant, or no node at all.
+    /// The peer is not a node of the intended cluster.
     #[error("{0} did not prove to be a node of the cluster")]
     Tls(String, #[source] std::io::Error),
     /// TLS cannot be set up here.

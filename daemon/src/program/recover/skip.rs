@@ -189,7 +189,7 @@ fn replace_log(
             .map_err(|error| SkipError::Exchange(error.into()))
     });
     if exchanged.is_err() {
-        // It is not the log as it was, which its name says, and the disk may be full.
+        // Delete the incomplete copy of the log, because the disk may be full.
         let _ = std::fs::remove_dir_all(&new);
     }
     exchanged?;

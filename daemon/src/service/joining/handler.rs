@@ -139,7 +139,7 @@ fn read(engine: &Engine, call: &JoinCall) -> Result<VerifiedRequest, Refusal> {
     let shown = Token::read(text.expose()).ok_or(Refusal::Token)?;
     let state = engine.applied.state();
     let token = state.join_tokens.get(shown.id.as_str()).cloned();
-    // A hash is compared in any case: how long it takes tells nothing of the ids there are.
+    // A hash is compared even for an unknown id, so that timing does not reveal which ids exist.
     let hash = token.as_ref().map_or("", |token| token.hash.as_str());
     let fits = shown.has_hash(hash);
     let token = token.filter(|token| fits && token.is_valid(engine.expiry_clock()));
@@ -198,7 +198,7 @@ async fn add(engine: &Arc<Engine>, call: JoinCall, asked: &VerifiedRequest) -> R
     let sequence = tiebeam_core::job::parse_job_id(&started.id).map(|(_, sequence)| sequence);
     let end = engine.applied.job_end(sequence.unwrap_or_default());
     tokio::select! {
-        // Whether it has ended is looked at below.
+        // The code below checks whether the job has ended.
         _ = tokio::time::timeout(JOB_WAIT, end) => {}
         () = call.stop.cancelled() => {}
     }

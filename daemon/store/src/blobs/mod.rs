@@ -118,7 +118,7 @@ impl Blobs {
         self.short().insert(digest.to_owned());
     }
 
-    /// Those that were noted since it was last asked.
+    /// Takes the digests that were marked as under-replicated since the last call.
     pub fn take_under_replicated(&self) -> BTreeSet<String> {
         std::mem::take(&mut self.short())
     }
@@ -188,7 +188,7 @@ impl Blobs {
         Ok(self.path(digest)?.with_extension(&JOBS[1..]))
     }
 
-    /// The digests of which only the jobs are here: a stop came before the blob had its name.
+    /// The digests that have references and no blob, because a crash came before the blob's rename.
     ///
     /// # Errors
     /// The folder cannot be read.
@@ -279,8 +279,7 @@ impl Blobs {
         Ok(self.bytes(digest).is_some())
     }
 
-    /// Removes a blob, and after it what is known of its jobs, if these are still all of them;
-    /// gives whether it did.
+    /// Deletes a blob and then its references, unless those have changed. Returns whether it did.
     ///
     /// # Errors
     /// The disk failed.
@@ -408,7 +407,7 @@ impl Incoming {
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        // It has gone if it got its name.
+        // The temporary file is already gone if it was renamed.
         let _ = fs::remove_file(&self.path);
     }
 }

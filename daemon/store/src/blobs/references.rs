@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 /// The limit of jobs that are listed by id. Beyond it, archived jobs are summarised by their
 /// position in the chain.
 pub const NAMED_MAX: usize = 1_000;
-/// Bytes of a text that another member sends: jobs that have not ended are named, too.
+/// The size limit of a blob's references from a peer. It allows for the ids of all live jobs.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
 /// The prefix of the line for archived jobs.
 const RECORDS: &str = "records ";
@@ -81,7 +81,7 @@ impl BlobRefs {
         self.records = self.records.max(more.records);
     }
 
-    /// The same without the names of archived jobs, whose records lie at `head` or below.
+    /// Replaces the ids of archived jobs by one mark: their records are at or below `head`.
     pub fn folded(mut self, is_archived: impl Fn(&str) -> bool, head: u64) -> BlobRefs {
         let named = self.jobs.len();
         self.jobs.retain(|job| !is_archived(job));

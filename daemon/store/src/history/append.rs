@@ -208,8 +208,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Of records that were delivered, gives those that are new. One that is here already must have
-    /// the same hash.
+    /// Returns the delivered records that are new. A record that is already stored must have the
+    /// same hash.
     pub(super) fn unwritten(&self, entries: Vec<Entry>) -> Result<Vec<Entry>, HistoryError> {
         let newest = self.head.map_or(0, |head| head.index);
         if entries.first().is_none_or(|entry| entry.index > newest) {

@@ -56,7 +56,7 @@ pub enum BackfillError {
 pub enum BackfillOutcome {
     /// It was taken.
     Taken { records: u64 },
-    /// It is not what is wanted now: a newer gap has opened, or the floor has risen.
+    /// The batch is no longer needed: a newer gap has opened, or the floor has risen.
     NotWanted,
 }
 
@@ -234,7 +234,8 @@ impl Backfill {
                         let (to, anchor) = (oldest.first - 1, oldest.previous);
                         return Ok(Some(Wanted { from: gap.0, to, anchor }));
                     }
-                    // They reach the end of their gap, or a newer gap comes first.
+                    // The fetched batches reach the end of their gap, or a newer gap takes
+                    // priority.
                     Some(_) => self.install()?,
                 }
                 continue;

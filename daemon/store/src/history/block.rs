@@ -82,7 +82,7 @@ impl Header {
             && header.raw_bytes <= RAW_BYTES_MAX
             && header.stored_bytes <= RAW_BYTES_MAX
             && word(28) == CODEC_ZSTD
-            // Room is made for so many records, and a peer may have written this.
+            // The count sizes an allocation, and it may come from a peer.
             && u64::from(header.count) * RECORD_OVERHEAD as u64 <= u64::from(header.raw_bytes)
             && header.first.checked_add(u64::from(header.count)).is_some();
         sane.then_some(header)

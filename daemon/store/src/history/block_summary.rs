@@ -1,9 +1,9 @@
 //! Summaries of runs of records, which let a search skip many records at once.
 //!
 //! First the time range and the dictionaries (names, users, sets of nodes), which tell whether
-//! the run can hold a match at all; then a few bytes per record. An unsealed block has its outline
-//! in the hot index, a sealed segment has outlines of about 512 records in its index file. Pure;
-//! bytes that are no outline give `None`.
+//! the run can hold a match at all; then a few bytes per record. An unsealed block has its block
+//! summary in the hot index, a sealed segment has block summaries of about 512 records in its index
+//! file. Pure; bytes that are no block summary give `None`.
 
 use super::index_fields::{IndexFields, JobId, Subject};
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// An outline whose dictionaries are read; its records are read when they are asked for.
+/// A block summary with parsed dictionaries. Its records are decoded on demand.
 pub(super) struct BlockSummary<'a> {
     pub(super) first: u64,
     pub(super) count: u64,
@@ -144,7 +144,7 @@ pub(super) fn pack<'a>(
 }
 
 impl<'a> BlockSummary<'a> {
-    /// Reads the front of an outline.
+    /// Parses the header of a block summary.
     pub(super) fn read(bytes: &'a [u8]) -> Option<BlockSummary<'a>> {
         let mut reader = Reader(bytes);
         let (first, count) = (reader.int()?, reader.int()?);

@@ -8,7 +8,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `b`, first record of a block | the block's outline |
+//! | `b`, first record of a block | the block's block summary |
 //! | `j`, node, sequence / 64 | of up to 64 jobs: the last 6 bits of the sequence, the record |
 //! | `a`, node, sequence, record | |
 //! | `r`, revision / 64 | likewise of up to 64 revisions |
@@ -180,7 +180,7 @@ impl HotIndex for SledIndex {
     }
 }
 
-/// The key of the outline of the block that begins with this record.
+/// The key of the block summary of the block that begins with this record.
 pub(super) fn outline_key(first: u64) -> Vec<u8> {
     key(b'b', &[&first.to_be_bytes()])
 }

@@ -1,7 +1,7 @@
 //! Extracts the fields by which a record is indexed.
 //!
-//! They are read from the record's canonical JSON once, when it is archived; the outlines keep
-//! them in a compact form. This module is pure. It takes any bytes: a record that it does not
+//! They are read from the record's canonical JSON once, when it is archived; the block summaries
+//! keep them in a compact form. This module is pure. It takes any bytes: a record that it does not
 //! understand is kept and found by its index all the same.
 
 use serde::Deserialize;
@@ -55,7 +55,7 @@ pub enum Subject {
     Audit,
     /// It is the whole configuration at a revision.
     Tree,
-    /// It is of a kind that this version does not know.
+    /// A kind of record that this version does not know.
     #[default]
     Other,
 }
@@ -82,7 +82,7 @@ pub struct IndexFields {
     pub revision: Option<u64>,
     /// The beginning of its reason, or the object of the audit record.
     pub note: String,
-    /// The word of an event. Outlines of earlier versions have none.
+    /// An event's name. Block summaries of earlier versions have none.
     pub event: String,
     /// The offset of the reporting node's clock from the master's.
     pub clock_offset_us: i64,
@@ -188,7 +188,7 @@ impl IndexFields {
         }
     }
 
-    /// The same facts of a job's record, for who has it at hand: apply, once for every job.
+    /// Extracts the fields from a job's typed record, which spares apply the parsing.
     pub fn of_job(record: &JobRecord) -> IndexFields {
         let stages = &record.stages;
         let begun = stages.submitted.unwrap_or_default();

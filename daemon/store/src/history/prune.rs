@@ -118,7 +118,7 @@ impl History {
     }
 }
 
-/// Whether the segment lies below this record and holds records of reads, or may.
+/// Whether the segment lies below this record and may hold records of reads.
 pub(super) fn is_due(segment: &Segment, below: u64) -> bool {
     segment.last() < below && segment.sealed().is_some_and(|sealed| sealed.footer.reads != Some(0))
 }
@@ -209,8 +209,8 @@ impl Drafts {
         Ok(Segment::new(folder, old.first, self.segment.extent().clone()))
     }
 
-    /// Puts the new files in the place of the old ones. Whatever a crash leaves of this: an index
-    /// file stands beside the segment that it is of, or there is none.
+    /// Replaces a segment's files with the pruned ones. After a crash at any point, an index file
+    /// either matches its segment or is absent.
     fn exchange(self, library: &SegmentSet, pruned: Segment) -> Result<(), HistoryError> {
         let index = index_path(&library.folder, pruned.first);
         let aside = index.with_extension("old.tmp");

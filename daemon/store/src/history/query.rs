@@ -61,9 +61,10 @@ pub struct Linked {
     pub link: ChainLink,
     /// Its canonical JSON; `None` if it was pruned.
     pub canonical: Option<Arc<[u8]>>,
-    /// Of a pruned one that is in the second chain: its digest.
+    /// The digest of a pruned record that is in the second chain.
     pub digest: Option<Hash>,
-    /// Of a pruned one: a time that it did not end before; microseconds since 1970.
+    /// For a pruned record, the earliest time at which it can have ended, in microseconds since
+    /// 1970.
     pub since_us: i64,
 }
 

@@ -15,7 +15,7 @@ use tiebeam_proto::record::Archived;
 /// Records that may wait: half a second's worth at 20,000 a second.
 pub(super) const PENDING_RECORDS_MAX: usize = 8192;
 
-/// Bytes of records that may wait; one record always may.
+/// The limit of queued bytes. A single record is always accepted.
 const PENDING_BYTES_MAX: usize = 32 << 20;
 
 /// A small block waits this long for more records. Readers see its records meanwhile, and a sync

@@ -156,7 +156,7 @@ fn other_format(file: &File, offset: u64) -> Option<char> {
     let mut begin = [0; MAGIC.len() + 1];
     file.read_exact_at(&mut begin, offset).ok()?;
     let (format, name) = begin.split_last()?;
-    // A single flipped bit makes no other format of one of ours: that is damage, judged as such.
+    // A format number that differs from a known one in a single bit counts as corruption.
     let is_other = FORMATS.iter().all(|own| (format ^ own).count_ones() > 1);
     let is_named = name == MAGIC && format.is_ascii_alphanumeric();
     (is_named && is_other).then(|| char::from(*format))

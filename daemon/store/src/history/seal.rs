@@ -17,7 +17,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Records of one run: its outline has about 12 KiB, which is one read.
+/// Records of one run: its block summary has about 12 KiB, which is one read.
 const RUN_RECORDS: usize = 512;
 
 /// Builds and writes the index file of a segment that no longer grows.
@@ -114,7 +114,7 @@ impl Draft {
     }
 }
 
-/// Everything but the outlines, while a segment is read.
+/// Everything but the block summaries, while a segment is read.
 #[derive(Default)]
 struct Tables {
     runs: Vec<u8>,
@@ -169,7 +169,7 @@ impl Tables {
         facts
     }
 
-    /// Adds a run and gives its outline.
+    /// Adds a run and gives its block summary.
     fn take(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
         for (index, facts) in (first..).zip(run) {
             match facts.subject {

@@ -1,7 +1,7 @@
 //! Searches the history by user, job and time, in pages with the newest first.
 //!
-//! A search walks down the chain: through memory, then outlines in the hot index, then the runs
-//! that the index files name for the filter's terms. It reads no record, only facts. Each page
+//! A search walks down the chain: through memory, then block summaries in the hot index, then the
+//! runs that the index files name for the filter's terms. It reads no record, only facts. Each page
 //! has a budget; when that is spent the page ends early, with a cursor. A cursor is a place in the
 //! chain, so records that arrive meanwhile move nothing. Whoever does not see all sees his own jobs
 //! and nothing else: neither audit records nor their number. Request side: it never panics.
@@ -26,7 +26,7 @@ pub const PAGE_RECORDS_MAX: usize = 1_000;
 /// The work limit of a page, about 30 ms. A record costs 1, and a block summary 4.
 const BUDGET: usize = 100_000;
 
-/// Outlines that are read from the hot index at once.
+/// Block summaries that are read from the hot index at once.
 const OUTLINES: usize = 32;
 
 /// A page of a search.
@@ -239,7 +239,7 @@ impl Walk<'_> {
         if self.budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// Looks at the records of an outline that lie at or below the walk's place.
+    /// Looks at the records of a block summary that lie at or below the walk's place.
     fn outline(&mut self, bytes: &[u8], path: &std::path::Path) -> Result<Flow, HistoryError> {
         let wrong = || HistoryError::damaged(path, 0, "an outline of it does not read");
         let outline = BlockSummary::read(bytes).ok_or_else(wrong)?;

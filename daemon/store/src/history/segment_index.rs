@@ -5,11 +5,11 @@
 //! missing or damaged is made again from the segment.
 //!
 //! ```text
-//! outlines | runs | places | terms | jobs | addenda | revisions | footer
+//! block summaries | runs | places | terms | jobs | addenda | revisions | footer
 //! ```
 //! Table rows have a fixed size and begin with their key in big-endian, so that bytes sort as
 //! numbers do. `terms` leads from a name, user, node or outcome to the runs that have it; a run is
-//! one outline of about 512 records.
+//! one block summary of about 512 records.
 
 use super::HistoryError;
 use super::block_summary::Reader;
@@ -33,9 +33,9 @@ pub(super) const SECTIONS: usize = 7;
 /// A section, by its place in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Section {
-    /// The outlines, one after the other.
+    /// The block summaries, one after the other.
     Outlines,
-    /// Per outline: first record, offset, length, count.
+    /// Per block summary: first record, offset, length, count.
     Runs,
     /// Per block of the segment: first record, offset.
     Places,
@@ -149,7 +149,7 @@ pub(super) struct SegmentIndex {
     checked: AtomicBool,
 }
 
-/// The place of one outline in the file.
+/// The place of one block summary in the file.
 pub(super) struct SummaryLocation {
     pub(super) first: u64,
     offset: u64,
@@ -331,7 +331,7 @@ impl SegmentIndex {
         Ok(bytes.chunks_exact(24).map(run).collect())
     }
 
-    /// The outline of a run.
+    /// The block summary of a run.
     pub(super) fn outline(
         &self,
         file: &File,

@@ -80,7 +80,8 @@ impl SegmentSet {
             return Ok(None);
         };
         match self.read(&segment, index) {
-            // It was dropped while we looked: its files go after it has left the list.
+            // The segment was dropped during the read. Its files are deleted after it leaves the
+            // list.
             Err(_) if !self.has(&segment) => Ok(None),
             read => read,
         }

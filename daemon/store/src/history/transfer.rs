@@ -31,10 +31,10 @@ pub enum RecordBatchError {
     /// The sender has none of the records that were asked for.
     #[error("it is empty")]
     Empty,
-    /// It has a form that this version does not know.
+    /// The batch has a format that this version does not know.
     #[error("it has the form {0}, and this version knows {VERSION}")]
     Version(u8),
-    /// It is cut off, too large, or not what was sent.
+    /// The batch is truncated, too large or corrupt.
     #[error("{0}")]
     Broken(&'static str),
 }

@@ -190,7 +190,7 @@ pub(super) fn verify_while<T>(
                 }
                 check_blocks(folder, *first, scan, &mut walk, &mut report);
             }
-            // It lay below the floor and was dropped while we looked.
+            // The segment lay below the floor, and was dropped during the check.
             Err(_) if report.from == 0 && !path.exists() => {}
             Err(error) => {
                 report.problem(&path, chain(&error));

@@ -68,7 +68,7 @@ pub struct Metrics {
     pub pruned: AtomicU64,
     /// Records that came from a peer into a gap.
     pub filled: AtomicU64,
-    /// Of those, the ones that no segment has yet: readers do not see them.
+    /// The records that were fetched for a gap and are in no segment yet. Readers do not see them.
     pub collected: AtomicU64,
     /// Batches from a peer that were not what belongs there.
     pub mismatches: AtomicU64,

@@ -206,8 +206,8 @@ struct Worker<'a> {
     without_reads: u64,
     /// Up to this record, days that were cut are removed.
     cut: u64,
-    /// Whether it was looked whether lines of the second chain are missing: once, for a damaged
-    /// record leaves a hole that stays.
+    /// Whether the check for missing lines of the second chain has run. It runs once, because a
+    /// corrupt record leaves a permanent hole.
     is_proven: bool,
     /// Attempts at the file that failed last.
     attempts: u32,
@@ -216,7 +216,7 @@ struct Worker<'a> {
 }
 
 fn run(start: ProjectionOptions, metrics: &Metrics, ending: &Ending) {
-    // Refused only where the system knows no niceness; then it runs as it is.
+    // This fails only on a system without niceness, where the thread keeps its priority.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
     let mut start = Some(start);
     let mut worker = None;

@@ -102,6 +102,6 @@ fn edited(path: &Path) -> Result<String, Failure> {
 }
 
 fn remove(path: &Path) {
-    // It lies among the temporary files.
+    // A leftover is harmless in the temporary directory.
     let _ = std::fs::remove_file(path);
 }

@@ -32,7 +32,7 @@ pub(crate) struct SlurmNode {
     pub state: String,
     /// Whether a reason keeps new jobs away until somebody lifts that reason.
     pub has_reason: bool,
-    /// That reason, unless a job of this cluster gave it.
+    /// Slurm's drain reason, unless a job of this cluster set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign_reason: Option<String>,
     /// The jobs that `squeue` lists there. A member of an older version counts none.

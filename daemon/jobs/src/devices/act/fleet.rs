@@ -183,7 +183,7 @@ fn end_key(name: &str) -> String {
     format!("end {name}")
 }
 
-/// The same call for one device, as a job of its own.
+/// The child job that runs this call for one device.
 async fn part<'a>(
     run: &Run,
     call: &ActParams,

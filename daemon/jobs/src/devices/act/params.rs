@@ -59,7 +59,7 @@ pub(crate) enum Verb {
     Run(String),
 }
 
-/// The parameters that make an act what it is.
+/// The parameters that define an action.
 #[derive(Clone, Debug)]
 pub(crate) struct ActParams {
     /// The job's name.
