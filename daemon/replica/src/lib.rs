@@ -16,7 +16,7 @@
 //! ```
 //! use tiebeam_replica::log::LogSettings;
 //! use tiebeam_replica::recovery::{bootstrap, first_snapshot, recover};
-//! use tiebeam_replica::seams::mem::{MemDisk, SeededRng};
+//! use tiebeam_replica::env::mem::{MemDisk, SeededRng};
 //! use tiebeam_replica::{EntryKind, Input, Node, NodeSettings, Output};
 //!
 //! let disk = MemDisk::new();

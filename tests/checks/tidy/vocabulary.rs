@@ -17,7 +17,7 @@ const PRIVATE_WORDS: [(&str, &str); 9] = [
 ];
 
 /// `let (a, b) = (x, y)` in all Rust sources. The number may only fall.
-const TUPLE_LETS_MAX: usize = 733;
+const TUPLE_LETS_MAX: usize = 730;
 
 /// The jobs on devices and firmware have none of the dense forms.
 const UNPACKED: [&str; 2] = ["daemon/jobs/src/devices/", "daemon/jobs/src/firmware/"];

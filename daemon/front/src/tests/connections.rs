@@ -44,7 +44,7 @@ async fn a_peer_on_the_client_listener_gets_an_alert() {
     assert!(error.to_string().to_lowercase().contains("protocol"), "{error}");
 }
 
-/// A door behind which peers find a server of their own, without a greeting.
+/// An acceptor behind which peers find a server of their own, without a greeting.
 struct TestAcceptor {
     config: Arc<rustls::ServerConfig>,
     entered: Sender<TlsStream<TcpStream>>,
@@ -61,7 +61,7 @@ impl PeerAcceptor for TestAcceptor {
 }
 
 #[tokio::test]
-async fn peers_have_a_door_of_their_own_even_if_clients_have_all_places() {
+async fn peers_have_an_acceptor_of_their_own_even_if_clients_have_all_places() {
     let running = start().await;
     let (entered, mut peers) = channel(1);
     let config = running.server_config("tiebeam-peer/1");

@@ -33,7 +33,9 @@ pub async fn make(run: &Run) -> Result<Value, JobError> {
     let images = images(&state.config);
     let remembered = run.param("snapshot").map(|_| remembered(run)).transpose()?;
     let mut devices = params::devices(&registry, params)?;
-    if let (Some(known), None) = (&remembered, run.param("devices")) {
+    if let Some(known) = &remembered
+        && run.param("devices").is_none()
+    {
         devices.retain(|device| known.contains_key(&device.target.name));
     }
     let seen = inventory::all(run, &registry, &devices).await?;

@@ -168,7 +168,7 @@ impl Cluster {
 
     /// Applies what was prepared; `None` if it was stale.
     pub fn apply(&mut self, pending: Pending) -> Option<Ended> {
-        let header = Header { wall: Time(1_750_000_000_000_000), elapsed_us: 1000, proposer: 11 };
+        let header = Header { wall: Time(1_800_000_000_000_000), elapsed_us: 1000, proposer: 11 };
         let proposal = Proposal { header, body: Body::RunOnce(Box::new(pending.0)) };
         let proposal = Proposal::decode(&proposal.encode()).unwrap();
         let index = self.state.applied + 1;

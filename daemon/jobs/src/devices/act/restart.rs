@@ -95,7 +95,8 @@ impl Climb<'_> {
 
     /// Polls before a further rung; true if the last one has worked after all.
     async fn is_back_late(&mut self, key: &str) -> Result<bool, JobError> {
-        let (machine, Some(last)) = (self.machine, &self.last) else { return Ok(false) };
+        let Some(last) = &self.last else { return Ok(false) };
+        let machine = self.machine;
         let look = async { Ok((poll_when_idle(machine).await?, machine.now_s())) };
         let (seen, at_s) = machine.memoize(&format!("{key}-sight"), look).await?;
         let is_back =

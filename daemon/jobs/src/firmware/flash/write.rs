@@ -278,7 +278,10 @@ impl Sending {
                 let written = self.verdict(own, given, quiet);
                 // The service shows a new failure in the same words as an old one.
                 let failure = tasks.iter().find(|t| t.is_service_state && t.phase == Phase::Failed);
-                if let (None, Some(WriteOutcome::Yes), Some(failure)) = (own, &written, failure) {
+                if own.is_none()
+                    && matches!(written, Some(WriteOutcome::Yes))
+                    && let Some(failure) = failure
+                {
                     return Err(unclear(failure));
                 }
                 written
