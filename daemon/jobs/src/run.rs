@@ -246,6 +246,11 @@ impl Run {
             self.revision_at(path);
             return self.set(path, stored);
         }
+        self.replace_secret(path, value)
+    }
+
+    /// As [`Run::set_secret`], but makes a revision even if the value is the same.
+    pub fn replace_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
         let sealed = self.world().secrets().seal(path, value)?;
         self.set(path, tree::sealed(&sealed.text, &sealed.digest))
     }

@@ -133,7 +133,6 @@ def test_a_secret_that_is_set_to_its_present_value_makes_no_revision(cluster):
     calls = [
         ("config_set", lambda word: {"path": "app/db/password", "value": word}),
         ("config_set", lambda word: {"path": "app/db", "value": {"password": word, "port": 1}}),
-        ("credential_set", lambda word: {"name": "bmc", "user": "ops", "secret": word}),
     ]
 
     def revision_after(job, params):

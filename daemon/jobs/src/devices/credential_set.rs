@@ -63,6 +63,7 @@ async fn credential_set(run: Run) -> Result<Value, JobError> {
     edit::plan(&run, set)?;
     let at = path(&["credentials", params::text(run.params(), "name")]);
     run.set(&at, json!({"user": run.text("user"), "ipmi": run.flag("ipmi", false)}))?;
-    run.set_secret(&at.child("secret"), &json!(run.text("secret")))?;
+    // A new revision ends the pause after a denied login, which may have been the BMC's mistake.
+    run.replace_secret(&at.child("secret"), &json!(run.text("secret")))?;
     Ok(Value::Null)
 }
