@@ -17,6 +17,7 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
+use tiebeam_core::expiry::Now;
 use tiebeam_core::member::NodeState;
 use tiebeam_core::{Path, State, Tree};
 use tiebeam_devices::cell::CheckFailureKind;
@@ -200,6 +201,11 @@ impl stub::StubWorld for FakeWorld {
 impl stub::StubClock for FakeWorld {
     fn now(&self) -> Time {
         Time(1_800_000_000_000_000)
+    }
+
+    fn expiry_clock(&self) -> Now {
+        let clock_us = self.newest.lock().unwrap().clock_us;
+        Now { clock_us, wall: stub::StubClock::now(self) }
     }
 
     fn clock_us(&self) -> u64 {
