@@ -1,6 +1,6 @@
 //! Fault injection: a test can skip one step of this crate, to prove that the simulation notices.
 //!
-//! Which steps are left out is a type that a driver chooses. The daemon's is [`NoFaults`], for
+//! A driver chooses the skipped steps by a type. The daemon's is [`NoFaults`], for
 //! which the answer is the constant no: a fault is not switched off in it, it was never compiled
 //! in. A feature would not do: cargo joins the features of a workspace's crates, the daemon's with
 //! them.

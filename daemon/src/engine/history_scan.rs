@@ -1,7 +1,7 @@
 //! Scans the history of this node for `what_happened` and `config_log`.
 //!
 //! The indexes tell which records belong to a period or made a revision, and only those are read.
-//! Where the master's clock was set, the records before that step have other times than they should
+//! If the master's clock was set, the records before that step have other times than they should
 //! have. So a period is looked for between each two steps, shifted by the offset there.
 
 use super::Engine;

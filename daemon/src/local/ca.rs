@@ -1,7 +1,7 @@
 //! The cluster's own CA: its certificate, and the certificates of nodes and users.
 //!
 //! This module owns issuing: CA 20 years, node certificates 1 year, and the files beside the keys.
-//! What a certificate says is read by [`crate::local::certificate`]. It reads no clock: the time is
+//! Certificates are parsed by [`crate::local::certificate`]. It reads no clock: the time is
 //! an argument. `init`, `join`, renewal and `dev` call it; it reports and never panics. Peers use
 //! these certificates always, clients until `cert_update` brings another.
 

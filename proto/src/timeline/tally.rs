@@ -8,7 +8,7 @@ const NAMED: usize = 3;
 /// Pairs of user and source that are counted apart.
 const SOURCES_MAX: usize = 1000;
 
-/// How much of each kind there was.
+/// The number of rows of each kind.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     has_rows: bool,

@@ -57,7 +57,7 @@ fn imports(src: &str, files: &[SourceFile]) -> Imports {
         }
     }
     let known: BTreeSet<String> = modules(src, files);
-    // What is named at the root and is no module is an item that the root passes on.
+    // A name at the root that is no module is a re-exported item.
     found.retain(|(_, to), _| known.contains(to));
     found
 }

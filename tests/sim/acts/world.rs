@@ -260,7 +260,7 @@ impl stub::StubDevices for JobWorld {
     fn survey(&self, node: u32, survey: Survey) -> Later<SurveyResult> {
         let world = self.clone();
         Box::pin(async move {
-            // What a look shows is already old when the job gets it.
+            // A poll's result is already old when the job gets it.
             let found = world.sim.site().survey(node, &survey);
             let takes_us = world.sim.site().dice.below(2 * SECOND);
             let is_stopped = world.is_stopped_within(takes_us).await;

@@ -25,7 +25,7 @@ pub enum Format {
 struct Listing {
     columns: Vec<String>,
     cells: Vec<Vec<String>>,
-    /// What the cells are made from.
+    /// The source of the cells.
     rows: Vec<Value>,
     /// What the output has beside `rows`.
     rest: Map<String, Value>,

@@ -1,7 +1,7 @@
 //! Writes the values that `config_rollback` and `config_undo` restore, section by section.
 //!
-//! What may come back is decided in [`crate::configuration::rollback_rules`]; here it goes into the
-//! draft, as one value per part, and only where it differs from what is there.
+//! The values to restore are chosen in [`crate::configuration::rollback_rules`]; here they go into
+//! the draft, as one value per part, and only where it differs from what is there.
 
 use crate::configuration::app_section::{secret_places, value_at, without};
 use crate::configuration::config_schema_set::clear_secrets;

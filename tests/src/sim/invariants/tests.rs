@@ -37,7 +37,7 @@ fn change(state: &State, name: &str, value: u64) -> Body {
     Body::RunOnce(Box::new(RunOnce { submission, plan, times: Stages::default() }))
 }
 
-/// What applying a body gives, to be corrupt before it is looked at.
+/// The result of applying a body, which a test corrupts before the check.
 struct Step {
     entry: Entry,
     proposal: Proposal,
